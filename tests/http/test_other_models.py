@@ -132,3 +132,25 @@ async def test_a_window_that_cannot_be_fitted_is_flagged(tmp_path: Path) -> None
         await configured(api, model="gpt-4o")
         await append(api, [{"role": "system", "content": "word " * 7_000}, QUESTIONS[0]])
         assert (await window(api, "format=openai&model=gpt-4"))["over_budget"] is True
+
+
+@pytest.mark.parametrize(
+    ("model", "stale", "breakpoints"),
+    [
+        ("claude-opus-5-5", [2], "anthropic"),
+        ("claude-opus-5", None, "anthropic"),
+        ("gpt-5.2", None, None),
+    ],
+)
+async def test_an_explanation_names_the_thinking_that_its_model_would_reject(
+    model: str, stale: list[int] | None, breakpoints: str | None, tmp_path: Path
+) -> None:
+    turn = [QUESTIONS[0], {"role": "assistant", "content": "Yes."}]
+    async with node_api(tmp_path) as api:
+        await configured(api, model=model)
+        await append(api, turn)
+        assert "stale_thinking" not in await window(api, "explain=true")
+        await configured(api, instructions="Be brief.")
+        await append(api, turn)
+        read = await window(api, "explain=true")
+        assert (read.get("stale_thinking"), read.get("cache_breakpoints")) == (stale, breakpoints)

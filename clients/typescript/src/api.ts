@@ -96,6 +96,10 @@ export interface components {
             model_known?: boolean;
             warnings?: string[];
             explanation?: components["schemas"]["Explained"][];
+            /** @description Only with an explanation: the messages whose thinking the model would reject, because the messages before them have changed. Every format but `parts` already leaves it out. */
+            stale_thinking?: number[];
+            /** @description Only with an explanation: the kind of cache breakpoints that the model takes, such as `anthropic`. */
+            cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
             /** @description Only in a patch: the name of the patched window. */
@@ -126,7 +130,7 @@ export interface components {
         };
         /**
          * Rewrite
-         * @description A change of a window before its end.
+         * @description A change to a window other than an append, such as the eviction of old messages.
          */
         Rewrite: [
             number,
@@ -243,6 +247,10 @@ export interface components {
             model_known?: boolean;
             warnings?: string[];
             explanation?: components["schemas"]["Explained"][];
+            /** @description Only with an explanation: the messages whose thinking the model would reject, because the messages before them have changed. Every format but `parts` already leaves it out. */
+            stale_thinking?: number[];
+            /** @description Only with an explanation: the kind of cache breakpoints that the model takes, such as `anthropic`. */
+            cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
             /** @description Only in a patch: the name of the patched window. */

@@ -9,7 +9,8 @@ await agent.run("Where is my order?", session=agent.create_session(session_id="c
 
 import copy
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from types import EllipsisType
@@ -25,13 +26,13 @@ from agent_framework import (
     SessionContext,
 )
 
-from contextstore.async_store import AsyncContext, AsyncStore
+from contextstore.async_store import AsyncStore
 from contextstore.core.errors import Conflict, NotFound
 from contextstore.core.messages import encode, with_usage
 from contextstore.frameworks.blanks import with_blanks
-from contextstore.frameworks.call_settings import ModelCall, counts_call, has_stale_thinking
 from contextstore.frameworks.foreign import are_foreign, conversation, from_openai
 from contextstore.frameworks.metadata import Metadata, metadata_for
+from contextstore.frameworks.model_calls import AsyncCalledContext, stale_seqs
 from contextstore.policies import Policy
 
 KEPT = "agent_framework"
@@ -55,8 +56,8 @@ MEMBERS = ("author_name", "message_id", "additional_properties")
 """What a message has besides its role and its contents."""
 _TYPES = {kind: (type, names) for type, (kind, names) in _FIELDS.items()}
 _BREAKPOINT = {"cache_control": {"type": "ephemeral"}}
-_CALL: ContextVar[ModelCall | None] = ContextVar("call", default=None)
-"""The call of the model that a window is read for. `get_messages` has no argument for it."""
+_CONTEXT: ContextVar[AsyncCalledContext | None] = ContextVar("context", default=None)
+"""The context of the run that reads or saves messages. Those methods have no argument for it."""
 _RESPONSE: ContextVar[Any] = ContextVar("response", default=None)
 """The response whose messages are saved. `save_messages` has no argument for it."""
 _COUNTS = {
@@ -104,9 +105,13 @@ class ContextStoreHistoryProvider(HistoryProvider):
         **options: Any,
     ) -> None:
         super().__init__(source_id, **options)
-        self._model = model
         self._open = partial(
-            store.context, budget=budget, model=model, policy=policy, retention=retention
+            AsyncCalledContext,
+            store,
+            budget=budget,
+            model=model,
+            policy=policy,
+            retention=retention,
         )
         self._metadata = metadata
 
@@ -120,41 +125,40 @@ class ContextStoreHistoryProvider(HistoryProvider):
         if self._middleware_key in context.metadata:  # This is a later call of the same run.
             return
         load = partial(super().before_run, agent=agent, **others)
-        middleware = _WindowMiddleware(self, context.session_id, self._model, load)
+        called = self._context(context.session_id)
+        middleware = _WindowMiddleware(self, context.session_id, called, load)
         context.metadata[self._middleware_key] = middleware
         context.extend_middleware(self.source_id, middleware)
-        await load(context=context)
+        with _setting(_CONTEXT, called):
+            await load(context=context)
 
     async def after_run(self, *, context: SessionContext, **others: Any) -> None:
         """Save the model's answer with its usage, and any input that is not stored yet."""
         if middleware := context.metadata.get(self._middleware_key):
             context = copy.copy(context)  # Other providers need the whole input.
             context.input_messages = middleware.unsaved(context.input_messages)
-        token = _RESPONSE.set(context.response)
-        try:
+        with (
+            _setting(_CONTEXT, middleware and middleware.called),
+            _setting(_RESPONSE, context.response),
+        ):
             await super().after_run(context=context, **others)
-        finally:
-            _RESPONSE.reset(token)
 
     async def get_messages(
         self, session_id: str | None, *, state: dict[str, Any] | None = None, **kwargs: Any
     ) -> list[Message]:
         """Return the messages of the window. A new session has none."""
-        chat, call = self._chat(session_id), _CALL.get()
+        chat = await self._context(session_id).latest()
         try:
             window = await chat.window("parts", explain=True)
-            if call and not counts_call(window, call):
-                await chat.update(**call)
-                window = await chat.window("parts", explain=True)
             stored = await with_blanks(chat, window)
             if are_foreign(stored, {KEPT, APPROVAL, *_TYPES}):
                 converted = await chat.window("openai", cache_marks=False)
                 return [_message_in(from_openai(each)) for each in conversation(converted, window)]
         except NotFound:
             return []
-        messages = [_message_in(each) for each in stored]
+        messages, stale = [_message_in(each) for each in stored], stale_seqs(window)
         for message, each in zip(messages, stored, strict=True):
-            if has_stale_thinking(window, each["seq"]):
+            if each["seq"] in stale:
                 message.contents = [c for c in message.contents if c.type != "text_reasoning"]
         return messages
 
@@ -169,8 +173,9 @@ class ContextStoreHistoryProvider(HistoryProvider):
         """Append messages, all or none."""
         new = _with_response_usage([_stored(each) for each in messages], _RESPONSE.get())
         while new:
+            chat = await self._context(session_id).latest()
             try:
-                await self._chat(session_id).append(new)
+                await chat.append(new)
                 return
             except Conflict as error:
                 known = set(error.details.get("ids", ()))
@@ -187,7 +192,9 @@ class ContextStoreHistoryProvider(HistoryProvider):
         """The key of this provider's middleware in the metadata of a run."""
         return f"{self.source_id}.window"
 
-    def _chat(self, session_id: str | None) -> AsyncContext:
+    def _context(self, session_id: str | None) -> AsyncCalledContext:
+        if called := _CONTEXT.get():
+            return called
         if session_id is None:
             raise ValueError("Give the run a session, such as agent.create_session().")
         return self._open(session_id, metadata=metadata_for(self._metadata, session_id) or None)
@@ -200,10 +207,11 @@ class _WindowMiddleware(ChatMiddleware):
         self,
         history: HistoryProvider,
         session_id: str | None,
-        model: str | None,
+        called: AsyncCalledContext,
         load: Callable[..., Awaitable[None]],
     ) -> None:
-        self._history, self._session_id, self._model, self._load = history, session_id, model, load
+        self._history, self._session_id, self._load = history, session_id, load
+        self.called = called
         self._saved: dict[int, Message] = {}
         """The stored input by `id`. Holding the messages keeps their ids from being reused."""
 
@@ -214,8 +222,13 @@ class _WindowMiddleware(ChatMiddleware):
     async def process(self, context: ChatContext, call_next: Callable[[], Awaitable[None]]) -> None:
         given, options = context.messages, context.options or {}
         inputs = [each for each in given if self._history.store_inputs and not _source(each)]
-        await self._history.save_messages(self._session_id, self.unsaved(inputs))
-        window = await self._window(_model_call(context, self._model))
+        self.called.for_call(*_model_call(context))
+        # Loading the window as the framework loads a history drops settled approvals.
+        loaded = SessionContext(session_id=self._session_id, input_messages=[])
+        with _setting(_CONTEXT, self.called):
+            await self._history.save_messages(self._session_id, self.unsaved(inputs))
+            await self._load(context=loaded)
+        window = list(loaded.get_messages())
         if _is_repeated(inputs, window):
             window += [*_missing_results(window[-1]), inputs[-1]]
         else:
@@ -232,15 +245,14 @@ class _WindowMiddleware(ChatMiddleware):
         finally:  # The framework passes these messages on to all history providers.
             context.messages, context.options = given, options
 
-    async def _window(self, call: ModelCall) -> list[Message]:
-        """Load the window as the framework loads a history, which drops settled approvals."""
-        loaded = SessionContext(session_id=self._session_id, input_messages=[])
-        token = _CALL.set(call)
-        try:
-            await self._load(context=loaded)
-        finally:
-            _CALL.reset(token)
-        return list(loaded.get_messages())
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: Any) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
 
 
 def _source(message: Message) -> str | None:
@@ -249,17 +261,15 @@ def _source(message: Message) -> str | None:
     return source
 
 
-def _model_call(context: ChatContext, model: str | None) -> ModelCall:
+def _model_call(context: ChatContext) -> tuple[str | None, Any, list[Any]]:
+    """Return the model, the instructions and the tools of a call."""
     options = context.options or {}
     tools = [
         each.to_json_schema_spec() if isinstance(each, FunctionTool) else each
         for each in options.get("tools") or ()
     ]
-    return {
-        "model": model or options.get("model") or getattr(context.client, "model", None),
-        "instructions": _instruction_blocks(options) or "",
-        "tools": json.loads(encode(tools)),
-    }
+    model = options.get("model") or getattr(context.client, "model", None)
+    return model, _instruction_blocks(options) or "", json.loads(encode(tools))
 
 
 def _instruction_blocks(options: Mapping[str, Any]) -> list[dict[str, Any]]:

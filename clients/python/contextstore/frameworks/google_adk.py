@@ -6,6 +6,7 @@ runner = Runner(app=app, session_service=service)
 """
 
 import uuid
+import weakref
 from collections import defaultdict
 from collections.abc import Mapping
 from datetime import datetime
@@ -40,13 +41,12 @@ from contextstore.core.messages import (
 )
 from contextstore.core.responses import ContextInfo, Window
 from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
-from contextstore.frameworks.call_settings import (
-    ModelCall,
-    counts_call,
-    has_stale_thinking,
-    is_claude,
-)
 from contextstore.frameworks.metadata import Metadata, metadata_for
+from contextstore.frameworks.model_calls import (
+    AsyncCalledContext,
+    needs_claude_breakpoints,
+    stale_seqs,
+)
 from contextstore.policies import Policy
 
 FORMAT = "gemini"
@@ -104,6 +104,8 @@ class ContextStoreSessionService(BaseSessionService):
         self._has_window = budget is not None or policy is not None
         self._settings: dict[str, Any] = {"policy": policy, "retention": retention}
         self._metadata = metadata
+        self._contexts: dict[int, AsyncCalledContext] = {}
+        """The context of each `Session` object in use, by its `id`. A session is not hashable."""
 
     async def create_session(
         self,
@@ -137,7 +139,7 @@ class ContextStoreSessionService(BaseSessionService):
         config: GetSessionConfig | None = None,
     ) -> Session | None:
         session = Session(app_name=app_name, user_id=user_id, id=session_id.strip())
-        chat = self._chat(session)
+        chat = await self._latest(session)
         try:
             window = await chat.window("parts", explain=True) if self._has_window else None
         except NotFound:
@@ -195,7 +197,7 @@ class ContextStoreSessionService(BaseSessionService):
         for event in new:
             self._apply_temp_state(session, event)
             self._trim_temp_delta_state(event)
-        chat, known = self._chat(session), session._storage_update_marker
+        chat, known = await self._latest(session), session._storage_update_marker
         if_seq = None if known is None else int(known)
         last_seq = (await chat.page(limit=1)).last_seq if if_seq is None else if_seq
         if not last_seq:
@@ -241,10 +243,24 @@ class ContextStoreSessionService(BaseSessionService):
         kept = [event for at, event in enumerate(session.events) if at > cut or event.id in shown]
         session.events[:] = _with_blocks(kept, window)
 
+    def _context(self, session: Session) -> AsyncCalledContext:
+        if (key := id(session)) not in self._contexts:
+            self._contexts[key] = AsyncCalledContext(
+                self._store,
+                _id("session", session.app_name, session.user_id, session.id),
+                budget=self._budget,
+                metadata={**self._user_metadata(session), "adk_session": session.id},
+                **self._settings,
+            )
+            weakref.finalize(session, self._contexts.pop, key)
+        return self._contexts[key]
+
     def _chat(self, session: Session) -> AsyncContext:
-        id = _id("session", session.app_name, session.user_id, session.id)
-        metadata = {**self._user_metadata(session), "adk_session": session.id}
-        return self._store.context(id, budget=self._budget, metadata=metadata, **self._settings)
+        return self._context(session).plain
+
+    async def _latest(self, session: Session) -> AsyncContext:
+        """Return the session's context with the settings of the latest call of the model."""
+        return await self._context(session).latest() if self._has_window else self._chat(session)
 
     def _user_metadata(self, session: Session) -> dict[str, Any]:
         names = {"adk_app": session.app_name, "adk_user": session.user_id}
@@ -288,17 +304,16 @@ class ContextStorePlugin(BasePlugin):
         invocation = callback_context.get_invocation_context()
         if invocation.session_service is not self._service:
             return  # An `AgentTool` runs its agent with the same plugins, in a session in memory.
-        chat, call = self._service._chat(invocation.session), _model_call(llm_request)
+        context = self._service._context(invocation.session)
+        earlier, chat = await context.latest(), context.for_call(*_model_call(llm_request))
+        before = None if chat is earlier else await earlier.window("parts")
         window = await chat.window("parts", explain=True)
-        if not counts_call(window, call):
-            await chat.update(**call)
-            earlier, window = window, await chat.window("parts", explain=True)
-            if _shown(window) != _shown(earlier):
-                await self._reload(invocation, llm_request)
-        if is_claude(call["model"]):
+        if before is not None and _shown(before) != _shown(window):
+            await self._reload(invocation, llm_request)
+        if stale_seqs(window):
             _drop_stale_thinking(llm_request, invocation.session, window)
-            if llm_request.cache_config is None:
-                llm_request.cache_config = ContextCacheConfig(ttl_seconds=CACHE_LIFETIME_S)
+        if needs_claude_breakpoints(window) and llm_request.cache_config is None:
+            llm_request.cache_config = ContextCacheConfig(ttl_seconds=CACHE_LIFETIME_S)
 
     async def _reload(self, invocation: Any, request: LlmRequest) -> None:
         """Build the request's contents again, because ADK has built them from an earlier window."""
@@ -322,12 +337,13 @@ class ContextStorePlugin(BasePlugin):
         await _add_events(invocation, request)
 
 
-def _model_call(request: LlmRequest) -> ModelCall:
+def _model_call(request: LlmRequest) -> tuple[str | None, str, list[Any]]:
+    """Return the model, the instructions and the tools of a request."""
     instructions = request.config.system_instruction or ""
     tools = [each.model_dump(mode="json", exclude_none=True) for each in request.config.tools or ()]
     if not isinstance(instructions, str):  # ADK writes a string, but a plugin may set a `Content`.
         instructions = "\n".join(part.text or "" for part in instructions.parts)
-    return {"model": request.model, "instructions": instructions, "tools": tools}
+    return request.model, instructions, tools
 
 
 def _shown(window: Window) -> list[Any]:
@@ -342,7 +358,8 @@ async def _add_events(invocation: Any, request: LlmRequest) -> None:
 
 
 def _drop_stale_thinking(request: LlmRequest, session: Session, window: Window) -> None:
-    ids = {each.get("id") for each in window.messages if has_stale_thinking(window, each["seq"])}
+    seqs = stale_seqs(window)
+    ids = {each.get("id") for each in window.messages if each["seq"] in seqs}
     # A request's contents have no ids, so their thinking is recognized by its signature.
     signatures = {
         part.thought_signature

@@ -26,10 +26,9 @@ from pydantic import PrivateAttr, TypeAdapter
 
 from contextstore.core.errors import NotFound
 from contextstore.core.messages import encode, with_usage
-from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import with_notes
-from contextstore.frameworks.call_settings import ModelCall, counts_call, has_stale_thinking
 from contextstore.frameworks.foreign import are_foreign, conversation, from_openai, to_call_part
+from contextstore.frameworks.model_calls import CalledContext, stale_seqs
 from contextstore.policies import Policy
 from contextstore.store import Context, Store
 
@@ -64,8 +63,7 @@ class ContextStoreMemory(BaseMemory):
         retention: Time without a write after which a context is purged, such as `30d`.
     """
 
-    _chat: Context = PrivateAttr()
-    _model: str | None = PrivateAttr()
+    _context: CalledContext = PrivateAttr()
 
     def __init__(
         self,
@@ -79,8 +77,8 @@ class ContextStoreMemory(BaseMemory):
         retention: str | EllipsisType | None = ...,
     ) -> None:
         super().__init__()
-        self._model = model
-        self._chat = store.context(
+        self._context = CalledContext(
+            store,
             chat_id,
             budget=budget,
             model=model,
@@ -94,10 +92,7 @@ class ContextStoreMemory(BaseMemory):
         return cls(**kwargs)
 
     def get(self, input: str | None = None, **kwargs: Any) -> list[ChatMessage]:
-        try:
-            return self._messages_in(self._chat.window("parts", explain=True))
-        except NotFound:
-            return []
+        return _read_window(self._context.latest())
 
     def get_all(self) -> list[ChatMessage]:
         return self.get()
@@ -108,7 +103,7 @@ class ContextStoreMemory(BaseMemory):
     def put_messages(self, messages: list[ChatMessage]) -> None:
         """Append messages, all or none."""
         if messages:
-            self._chat.append([_stored(each) for each in messages])
+            self._context.latest().append([_stored(each) for each in messages])
 
     def set(self, messages: list[ChatMessage]) -> None:
         """Make these messages the conversation. If they continue the window, only the new ones are
@@ -119,33 +114,20 @@ class ContextStoreMemory(BaseMemory):
         elif messages[: len(present)] == present:
             self.put_messages(messages[len(present) :])
         else:
-            self._chat.append([_stored(each) for each in messages], parent=0)
+            self._context.latest().append([_stored(each) for each in messages], parent=0)
 
     def reset(self) -> None:
         """Erase the conversation for good."""
-        self._chat.delete(purge=True)
+        self._context.plain.delete(purge=True)
 
-    def _fit_to(self, call: ModelCall) -> list[ChatMessage] | None:
+    def _fit_to(self, model: str, instructions: str, tools: Any) -> list[ChatMessage] | None:
         """Fit the window to a call of the model. Returns its messages if they have changed."""
-        call = {**call, "model": self._model or call["model"]}
-        window = self._chat.window("parts", explain=True)
-        if counts_call(window, call):
+        earlier = self._context.latest()
+        chat = self._context.for_call(model, instructions, tools)
+        if chat is earlier:
             return None
-        before = self._messages_in(window)
-        self._chat.update(**call)
-        after = self.get()
+        before, after = _read_window(earlier), _read_window(chat)
         return None if after == before else after
-
-    def _messages_in(self, window: Window) -> list[ChatMessage]:
-        stored = with_notes(window)
-        if are_foreign(stored, TYPES):
-            converted = self._chat.window("openai", cache_marks=False)
-            return [_message_in(from_openai(each)) for each in conversation(converted, window)]
-        messages = [_message_in(each) for each in stored]
-        for message, each in zip(messages, stored, strict=True):
-            if has_stale_thinking(window, each["seq"]):
-                message.blocks = [b for b in message.blocks if not isinstance(b, ThinkingBlock)]
-        return messages
 
 
 class ContextStoreAgent(FunctionAgent):
@@ -162,12 +144,9 @@ class ContextStoreAgent(FunctionAgent):
         if not isinstance(memory, ContextStoreMemory):
             raise TypeError("Run a ContextStoreAgent with memory=ContextStoreMemory(...).")
         definitions = [each.metadata.to_openai_tool(skip_length_check=True) for each in tools]
-        call: ModelCall = {
-            "model": self.llm.metadata.model_name,
-            "instructions": self.system_prompt or "",
-            "tools": json.loads(encode(definitions)),
-        }
-        if (window := await asyncio.to_thread(memory._fit_to, call)) is not None:
+        model, instructions = self.llm.metadata.model_name, self.system_prompt or ""
+        call = model, instructions, json.loads(encode(definitions))
+        if (window := await asyncio.to_thread(memory._fit_to, *call)) is not None:
             llm_input = [llm_input[0], *window] if self.system_prompt else window
         output = await super().take_step(ctx, llm_input, tools, memory)
         if isinstance(output.raw, dict) and output.raw.get("usage"):
@@ -183,6 +162,22 @@ class ContextStoreAgent(FunctionAgent):
         await super().handle_tool_call_results(ctx, results, memory)
         await memory.aput_messages(await ctx.store.get(self.scratchpad_key))
         await ctx.store.set(self.scratchpad_key, [])
+
+
+def _read_window(chat: Context) -> list[ChatMessage]:
+    try:
+        window = chat.window("parts", explain=True)
+    except NotFound:
+        return []
+    stored = with_notes(window)
+    if are_foreign(stored, TYPES):
+        converted = chat.window("openai", cache_marks=False)
+        return [_message_in(from_openai(each)) for each in conversation(converted, window)]
+    messages, stale = [_message_in(each) for each in stored], stale_seqs(window)
+    for message, each in zip(messages, stored, strict=True):
+        if each["seq"] in stale:
+            message.blocks = [b for b in message.blocks if not isinstance(b, ThinkingBlock)]
+    return messages
 
 
 def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:

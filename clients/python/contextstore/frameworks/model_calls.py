@@ -1,20 +1,54 @@
-"""Gives a context the model, the instructions and the tools of a framework's call, so that the
-window counts them."""
+"""Sends the model, the instructions and the tools of a framework's call with each request, so that
+the window counts them. They are not saved, because several agents may share a context.
 
-import re
-from collections.abc import Sequence
-from typing import Any
+    context = AsyncCalledContext(store, "chat-42", budget=100_000)
+    window = await context.for_call(model, instructions, tools).window("parts", explain=True)
+    await (await context.latest()).append(answer)
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import NotFound
 from contextstore.core.messages import JsonObject
 from contextstore.core.responses import Window
+from contextstore.store import Context, Store
 
-_ACCEPTS_ALL_THINKING = re.compile(r"claude-(3|[a-z]+-4)")
-"""Matches the Claude models that accept their thinking even after earlier messages have changed."""
+ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
-class CalledContext:
+class _Calls(Generic[ContextT]):
+    """What `CalledContext` and `AsyncCalledContext` can do without a request."""
+
+    def __init__(self, open: Callable[..., ContextT], settings: JsonObject) -> None:
+        self._open: Callable[..., ContextT] = partial(open, **settings)
+        self._model = settings.get("model")
+        self.plain: ContextT = self._open()
+        """The context with only the app's settings, for requests that involve no window."""
+        self._latest: ContextT | None = None
+        self._call: JsonObject = {}
+
+    def for_call(self, model: str | None, instructions: Any, tools: Any) -> ContextT:
+        """Return the context with the settings of a call, and remember them. It is the same object
+        as long as they stay the same. Use "" and [] for none, so that a policy's do not count."""
+        call = {"model": self._model or model, "instructions": instructions, "tools": tools}
+        if self._latest is None or call != self._call:
+            self._latest, self._call = self._open(**call), call
+        return self._latest
+
+    def _resume(self, window: JsonObject) -> ContextT:
+        """Take the settings from the window as the last call left it."""
+        if self._latest is None:  # A call may have begun while the window was read.
+            instructions, tools = window.get("instructions", ""), window.get("tools", [])
+            if instructions or tools:
+                return self.for_call(window.get("model"), instructions, tools)
+            self._latest = self.plain
+        return self._latest
+
+
+class AsyncCalledContext(_Calls[AsyncContext]):
     """A context with the settings of the latest call of the model.
 
     A change of settings rewrites the window. So the reads and appends between two calls must have
@@ -27,38 +61,35 @@ class CalledContext:
     """
 
     def __init__(self, store: AsyncStore, id: str, **settings: Any) -> None:
-        self._store = store
-        self._settings = settings
-        self.plain = store.context(id, **settings)
-        """The context with only the app's settings, for requests that involve no window."""
-        self._latest: AsyncContext | None = None
-
-    def for_call(self, model: str | None, instructions: Any, tools: Any) -> AsyncContext:
-        """Return the context with the settings of a call, and remember them."""
-        settings = {**self._settings, "model": self._settings["model"] or model}
-        self._latest = self._store.context(
-            self.plain.id, **settings, instructions=instructions, tools=tools
-        )
-        return self._latest
+        super().__init__(partial(store.context, id), settings)
 
     async def latest(self) -> AsyncContext:
         """Return the context with the settings of the latest call. Before this object's first
         call, the server is asked for them."""
-        if self._latest is None:
-            last = await self._last_window()
-            instructions, tools = last.get("instructions", ""), last.get("tools", [])
-            if instructions or tools:
-                return self.for_call(last.get("model"), instructions, tools)
-            self._latest = self.plain
-        return self._latest
-
-    async def _last_window(self) -> JsonObject:
-        """The window as the last call left it. Only a read at a version changes no settings."""
-        try:
+        if self._latest is not None:
+            return self._latest
+        try:  # Only a read at a version changes no settings.
             version = (await self.plain.info()).version
-            return (await self.plain.window("parts", at_version=version)).body
+            return self._resume((await self.plain.window("parts", at_version=version)).body)
         except NotFound:
-            return {}
+            return self._resume({})
+
+
+class CalledContext(_Calls[Context]):
+    """The same as `AsyncCalledContext`, for the synchronous client."""
+
+    def __init__(self, store: Store, id: str, **settings: Any) -> None:
+        super().__init__(partial(store.context, id), settings)
+
+    def latest(self) -> Context:
+        """See `AsyncCalledContext.latest`."""
+        if self._latest is not None:
+            return self._latest
+        try:
+            version = self.plain.info().version
+            return self._resume(self.plain.window("parts", at_version=version).body)
+        except NotFound:
+            return self._resume({})
 
 
 def function_definition(name: str, description: str | None, schema: JsonObject) -> JsonObject:
@@ -67,18 +98,13 @@ def function_definition(name: str, description: str | None, schema: JsonObject) 
     return {"type": "function", "name": name, **described, "parameters": schema}
 
 
-def with_stale_thinking(window: Window, model: str) -> Sequence[JsonObject]:
-    """Return the messages of a window in the format `parts` whose thinking Claude would reject,
-    because the messages before them have changed since Claude wrote them."""
-    if _ACCEPTS_ALL_THINKING.search(model):
-        return []
-    rewrites = window.body.get("rewrites") or ()
+def stale_seqs(window: Window) -> set[int]:
+    """Return the sequence numbers of the messages whose thinking the model would reject, because
+    the messages before them have changed. The window must have an explanation."""
+    return set(window.body.get("stale_thinking", ()))
 
-    def is_stale(message: JsonObject) -> bool:
-        seq, read_version = message["seq"], message.get("window_version")
-        return "overtaken" in message or any(
-            first <= seq <= last or (seq > last and read_version and read_version < version)
-            for first, last, version in rewrites
-        )
 
-    return [message for message in window.messages if message["seq"] and is_stale(message)]
+def needs_claude_breakpoints(window: Window) -> bool:
+    """Whether the model caches only up to Anthropic's cache breakpoints. The window must have an
+    explanation."""
+    return window.body.get("cache_breakpoints") == "anthropic"

@@ -33,9 +33,10 @@ from contextstore.core.messages import is_compressed, is_list, is_recalled, with
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs, with_notes
 from contextstore.frameworks.model_calls import (
-    CalledContext,
+    AsyncCalledContext,
     function_definition,
-    with_stale_thinking,
+    needs_claude_breakpoints,
+    stale_seqs,
 )
 from contextstore.policies import Policy
 
@@ -89,7 +90,7 @@ class ContextStoreSession:
     ) -> None:
         self.session_id = session_id
         self.session_settings = SessionSettings().resolve(session_settings)
-        self._context = CalledContext(
+        self._context = AsyncCalledContext(
             store,
             session_id,
             budget=budget,
@@ -193,15 +194,19 @@ class ContextStoreSession:
         except NotFound:
             return call.model_data
         items = await self._in_window(chat, window, call.model_data.input)
+        seqs = stale_seqs(window)
         stale = [
             _thinking(part)
-            for message in with_stale_thinking(window, self._model or model)
+            for message in window.messages
+            if message["seq"] in seqs
             for part in message["parts"]
         ]
         items = [item for item in items if not (_thinking(item) and _thinking(item) in stale)]
         fitted = ModelInputData(input=items, instructions=instructions)
-        names = f"{model} {self._model}"
-        return _with_breakpoints(fitted) if "litellm/" in names and "claude" in names else fitted
+        uses_litellm = any(name.startswith("litellm/") for name in (model, self._model or ""))
+        if uses_litellm and needs_claude_breakpoints(window):
+            return _with_breakpoints(fitted)
+        return fitted
 
     def _new_usage(self, run: Run) -> Any:
         """Return the usage of the run's first request since its last use of the session, if any.

@@ -31,9 +31,9 @@ from contextstore.core.messages import JsonObject, is_compressed, is_recalled, w
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import read, with_blanks
 from contextstore.frameworks.model_calls import (
-    CalledContext,
+    AsyncCalledContext,
     function_definition,
-    with_stale_thinking,
+    stale_seqs,
 )
 from contextstore.policies import Policy
 
@@ -85,7 +85,7 @@ class ContextStoreHistory(AbstractCapability[Any]):
         metadata: Mapping[str, Any] | None = None,
         retention: str | EllipsisType | None = ...,
     ) -> None:
-        self._context = CalledContext(
+        self._context = AsyncCalledContext(
             store,
             conversation_id,
             budget=budget,
@@ -116,7 +116,7 @@ class _Run(AbstractCapability[Any]):
     """The history of one run. It comes after the other capabilities, so it stores what their
     history processors have left, and never brings back what they have removed."""
 
-    def __init__(self, context: CalledContext) -> None:
+    def __init__(self, context: AsyncCalledContext) -> None:
         self._context = context
         self._chat: AsyncContext | None = None
         """The context with the settings of this run's latest call."""
@@ -153,7 +153,7 @@ class _Run(AbstractCapability[Any]):
                 raise
             return request_context  # The app has brought its own messages, and nothing is stored.
         messages = await self._in_window(chat, window, request_context.messages)
-        stale = _claude_signatures(with_stale_thinking(window, model))
+        stale = _stale_signatures(window)
         return replace(request_context, messages=[*_without_thinking(messages, stale)])
 
     async def after_run(
@@ -253,12 +253,13 @@ def _tools(parameters: ModelRequestParameters) -> list[JsonObject]:
     return tools
 
 
-def _claude_signatures(stored: Iterable[JsonObject]) -> set[str]:
-    """The signatures of Claude's thinking in these stored messages."""
+def _stale_signatures(window: Window) -> set[str]:
+    """The signatures of the thinking that the model would reject."""
+    seqs = stale_seqs(window)
     return {
         part["signature"]
-        for outline in filter(None, map(_find_outline, stored))
-        if "claude" in (outline.get("model_name") or "")
+        for message in window.messages
+        if message["seq"] in seqs and (outline := _find_outline(message))
         for part in outline["parts"]
         if part.get("signature")
     }

@@ -71,7 +71,7 @@ from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
-from context_windows.messages.rewrites import Rewrite
+from context_windows.messages.rewrites import Rewrite, is_overtaken
 from context_windows.models.catalog import model_profile
 from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
@@ -595,4 +595,34 @@ async def _explained(replica: Replica, context: Context, view: WindowView) -> Wi
         Explained(first, last, **cause.fields(), **explanation.additions(first, last))
         for first, last, cause in ranges
     ]
-    return replace(await in_thread(view.metadata), explanation=explained)
+    metadata = await in_thread(view.metadata)
+    model = model_profile(view.model or view.meta.config.model)
+    stale: list[int] = []
+    if model.provider == "anthropic" and model.rules.thinking_bound_to_prefix:
+        stale = await in_thread(_stale_seqs, view.window.items, metadata.rewrites or ())
+    return replace(
+        metadata,
+        explanation=explained,
+        stale_thinking=stale or msgspec.UNSET,
+        cache_breakpoints=model.caching.breakpoints or msgspec.UNSET,
+    )
+
+
+class _Authorship(msgspec.Struct):
+    """The fields of a message that say who wrote it, and for which window."""
+
+    role: str
+    seq: int | None = None
+    window_version: int | None = None
+    overtaken: int = 0
+
+
+def _stale_seqs(items: Sequence[Item], rewrites: Sequence[Rewrite]) -> list[int]:
+    """Return the sequence numbers of the answers that the model wrote for another beginning."""
+    messages = (msgspec.json.decode(item.body, type=_Authorship) for item in items)
+    return [
+        each.seq
+        for each in messages
+        if each.role == "assistant" and each.seq
+        if each.overtaken or is_overtaken(rewrites, each.seq, each.window_version)
+    ]

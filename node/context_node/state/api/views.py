@@ -224,6 +224,12 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     model_known: bool | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
     explanation: list[Explained] | UnsetType = UNSET
+    stale_thinking: list[Seq] | UnsetType = UNSET
+    """Only with an explanation: the messages whose thinking the model would reject, because the
+    messages before them have changed. Every format but `parts` already leaves it out."""
+    cache_breakpoints: str | UnsetType = UNSET
+    """Only with an explanation: the kind of cache breakpoints that the model takes, such as
+    `anthropic`."""
     instructions_tokens: Count | UnsetType = UNSET
     tools_tokens: Count | UnsetType = UNSET
     base: str | UnsetType = UNSET
