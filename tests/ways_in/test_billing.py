@@ -83,3 +83,11 @@ def test_the_count_of_a_text_is_a_little_below_the_librarys(model: str) -> None:
 def test_the_largest_result_has_ten_times_the_budget() -> None:
     messages = [{"role": "user", "content": max(coding_run(FULL).results.values(), key=len)}]
     assert charge(Meter(), "openai", "gpt-5.2", messages=messages).input >= 10 * FULL.budget
+
+
+def test_the_order_of_an_items_fields_does_not_matter_to_the_cache() -> None:
+    meter, question = Meter(), {"role": "user", "content": "Go on."}
+    call = {"type": "function_call", "name": "write", "arguments": LONG}
+    charge(meter, "openai-responses", "gpt-5.2", input=[question, call])
+    reordered = dict(reversed(call.items()))
+    assert charge(meter, "openai-responses", "gpt-5.2", input=[question, reordered]).cache_read

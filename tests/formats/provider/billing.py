@@ -110,7 +110,9 @@ def read_blocks(request: Request) -> list[Block]:
         if isinstance(part, str):
             part = {"text": part}
         is_tool = role == "tools" or part.get("type") in ("tool_use", "tool_result")
-        blocks.append(Block(role, "\n".join(_texts(part)), _breakpoints(part) > 0, is_tool))
+        # A provider parses a block, so the order of its own fields cannot affect the cache.
+        text = "\n".join(_texts(dict(sorted(part.items()))))
+        blocks.append(Block(role, text, _breakpoints(part) > 0, is_tool))
     return blocks
 
 
