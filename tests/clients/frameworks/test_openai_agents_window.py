@@ -19,6 +19,7 @@ from agents import (
     handoff,
 )
 from agents.models.interface import Model
+from agents.run import CallModelData, ModelInputData
 from openai.types.responses import ResponseFunctionToolCall
 from scripted_openai import LONG, ScriptedOpenAI
 
@@ -107,3 +108,17 @@ def test_fit_takes_the_sdks_tools() -> None:
     ]
     with pytest.raises(InvalidInputError, match="no tool"):
         fit(question, model="gpt-5.2", tools=[Agent("Billing")])
+
+
+async def test_claudes_answer_keeps_its_thinking_and_its_parallel_calls_together() -> None:
+    thinking = {"thinking_blocks": [{"type": "thinking", "thinking": "Hm.", "signature": "S"}]}
+    call = {"id": "__fake_id__", "type": "function_call", "name": "weather", "arguments": "{}"}
+    items: list[Any] = [
+        {"role": "user", "content": "Is it warm?"},
+        {"id": "__fake_id__", "type": "reasoning", "summary": [], "provider_data": thinking},
+        *({**call, "call_id": id} for id in "ab"),
+        *({"type": "function_call_output", "call_id": id, "output": "Yes."} for id in "ab"),
+    ]
+    agent = Agent("a", model="litellm/anthropic/claude-opus-5-5")
+    window = WindowFilter(budget=2000, cache_marks=False)
+    assert (await window(CallModelData(ModelInputData(items, None), agent, None))).input == items

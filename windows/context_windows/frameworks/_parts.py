@@ -43,7 +43,8 @@ def fit_parts(
     if not any("signature" in part or any(_media_in(part)) for part in parts):
         return window
     profile = profile_of(model, options)
-    format: Any = profile.default_format
+    # A name with a router's prefix defaults to OpenAI's format, which drops all Claude's thinking.
+    format: Any = "anthropic" if profile.provider == "anthropic" else profile.default_format
     options["warn"] = False
     request = fit(messages, model=model, format=format, **options)
     by_seq = {message["seq"]: message["parts"] for message in window.messages}

@@ -7,6 +7,7 @@ await Runner.run(agent, question, session=session, run_config=config)
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
+from itertools import groupby
 from typing import Any, Unpack
 
 from agents import (
@@ -74,16 +75,21 @@ class WindowFilter:
 
     async def __call__(self, call: CallModelData[Any]) -> ModelInputData:
         """Return the window of one call's input."""
-        messages = [_message_for_fit(item) for item in call.model_data.input]
+        groups = _grouped(call.model_data.input)
+        messages = [_message_for_fit(group) for group in groups]
         _history.set(messages)
         tools = await _tools(call.agent, call.context)
-        window, fitted = await to_thread.run_sync(self._fit, call, messages, tools)
+        window, fitted = await to_thread.run_sync(self._fit, call, groups, messages, tools)
         if self._on_window:
             self._on_window(window)
         return fitted
 
     def _fit(
-        self, call: CallModelData[Any], messages: list[Json], tools: list[Any]
+        self,
+        call: CallModelData[Any],
+        groups: list[list[Json]],
+        messages: list[Json],
+        tools: list[Any],
     ) -> tuple[FittedWindow[Any], ModelInputData]:
         items, instructions = call.model_data.input, call.model_data.instructions
         model = self._model or _model_name(call.agent.model)
@@ -92,7 +98,7 @@ class WindowFilter:
         if _is_from_chat_model(items):
             # The format of the Responses API has no place for other providers' signatures.
             window = fit_parts(messages, **arguments, **self._options)
-            fitted = ModelInputData(list(_restored(items, window)), instructions)
+            fitted = ModelInputData(list(_restored(groups, window)), instructions)
         else:
             window = fit(messages, format="openai-responses", **arguments, **self._options)
             fitted = ModelInputData(window.messages, window.request.get("instructions"))
@@ -153,10 +159,45 @@ def _is_input(item: Json) -> bool:
     return is_result or item.get("role") not in (None, "assistant")
 
 
-def _message_for_fit(item: Json) -> Json:
+def _grouped(items: Sequence[Json]) -> list[list[Json]]:
+    """Return the items of each message. The SDK splits a chat model's answer into its thinking, its
+    text and its calls, and they must stay or leave together."""
+    if not _is_from_chat_model(items):
+        return [[item] for item in items]
+    groups: list[list[Json]] = []
+    for is_answer, run in groupby(items, key=lambda item: bool(_answer_parts(item))):
+        adjacent = list(run)
+        groups += [adjacent] if is_answer else [[item] for item in adjacent]
+    return groups
+
+
+def _answer_parts(item: Json) -> list[Json]:
+    """Return the parts for a chat model's signed thinking, text or call; none for other items."""
     if thinking := (item.get("provider_data") or {}).get("thinking_blocks"):
-        return {"role": "assistant", "parts": [_thinking_part(block) for block in thinking]}
-    return {name: value for name, value in item.items() if name != "provider_data"}
+        return [_thinking_part(block) for block in thinking]
+    if item.get("id") != _CHAT_ID or _is_input(item):
+        return []
+    if item.get("type") == "function_call":
+        named = {"tool_call_id": item["call_id"], "name": item["name"]}
+        return [{"type": "tool_call", **named, "input": _parsed(item["arguments"])}]
+    blocks = item.get("content") if item.get("type") == "message" else None
+    if isinstance(blocks, list) and all(block.get("text") for block in blocks):
+        return [{"type": "text", "text": block["text"]} for block in blocks]
+    return []
+
+
+def _parsed(arguments: str) -> Any:
+    try:
+        return json.loads(arguments or "{}")
+    except ValueError:
+        return arguments
+
+
+def _message_for_fit(group: list[Json]) -> Json:
+    parts = [part for item in group for part in _answer_parts(item)]
+    if len(group) > 1 or any(part["type"] == "reasoning" for part in parts):
+        return {"role": "assistant", "parts": parts}
+    return {name: value for name, value in group[0].items() if name != "provider_data"}
 
 
 def _thinking_part(block: Json) -> Json:
@@ -164,14 +205,17 @@ def _thinking_part(block: Json) -> Json:
     return {"type": "reasoning", "text": block.get("thinking") or "", "signature": signature}
 
 
-def _restored(items: Sequence[Json], window: FittedWindow[Any]) -> Iterator[Json]:
+def _restored(groups: list[list[Json]], window: FittedWindow[Any]) -> Iterator[Json]:
     """Convert a window in the format `parts` to items. An unchanged item is the same object."""
     # The window does not report the results that it compresses, so those are compared instead.
     changed = {omission["seq"] for omission in window.omitted}
     for message in window.messages:
         seq, parts = message["seq"], message["parts"]
-        item = items[seq - 1] if seq else {}
-        if item.get("type") == "function_call_output":
+        group = groups[seq - 1] if seq else [{}]
+        item = group[0]
+        if len(group) > 1:
+            yield from _restored_answer(group, parts)
+        elif item.get("type") == "function_call_output":
             output = parts[0]["output"]
             output = _blocks(output, "input_text") if isinstance(output, list) else output
             yield item if output == item["output"] else {**item, "output": output}
@@ -179,6 +223,27 @@ def _restored(items: Sequence[Json], window: FittedWindow[Any]) -> Iterator[Json
             yield item
         elif parts and item.get("type") != "reasoning":  # Its signature is for the whole text.
             yield _changed_item(item, message["role"], parts)
+
+
+def _restored_answer(group: list[Json], parts: list[Json]) -> Iterator[Json]:
+    """Yield the items of an answer as far as the window has their parts."""
+    texts = [part for part in parts if part["type"] == "text"]
+    calls = {part["tool_call_id"]: part for part in parts if part["type"] == "tool_call"}
+    thinking = [(part.get("signature"), part["text"]) for part in parts if "signature" in part]
+    for item in group:
+        own = _answer_parts(item)
+        if own[0]["type"] == "reasoning":  # Its signature is for the whole text.
+            if all((part["signature"], part["text"]) in thinking for part in own):
+                yield item
+            continue
+        if own[0]["type"] == "tool_call":
+            shown, field = [calls[item["call_id"]]] if item["call_id"] in calls else [], "input"
+        else:
+            shown, texts, field = texts[: len(own)], texts[len(own) :], "text"
+        if [part[field] for part in shown] == [part[field] for part in own]:
+            yield item
+        elif shown:
+            yield _changed_item(item, "assistant", shown)
 
 
 def _changed_item(item: Json, role: str, parts: list[Json]) -> Json:
