@@ -10,7 +10,7 @@ from context_node.cluster.transport import handshake
 from context_windows import fit
 from context_windows.compaction.strategies import REVISION
 
-DIGESTS = {2: "0feb6fde3916cc7d"}
+DIGESTS = {2: "36ac23feb4c78644"}
 """By revision. Add a line for a new revision, and never change a released one."""
 
 POLICIES: list[Any] = [
@@ -46,6 +46,25 @@ def conversation(seed: int) -> list[dict[str, Any]]:
     return messages
 
 
+def ui_conversation(seed: int) -> list[dict[str, Any]]:
+    """The same conversation as the AI SDK has it, with all steps of an answer in one message."""
+    messages: list[dict[str, Any]] = []
+    for each in conversation(seed):
+        if each["role"] == "tool":
+            messages[-1]["parts"][-1]["output"] = each["content"]
+            continue
+        if each["role"] == "user" or messages[-1]["role"] == "user":
+            messages.append({"id": f"m{len(messages)}", "role": each["role"], "parts": []})
+        parts = messages[-1]["parts"]
+        if each["role"] == "assistant":
+            parts.append({"type": "step-start"})
+        parts.append({"type": "text", "text": each["content"]})
+        for call in each.get("tool_calls", ()):
+            named = {"type": f"tool-{call['function']['name']}", "toolCallId": call["id"]}
+            parts.append({**named, "state": "output-available", "input": {}})
+    return messages
+
+
 def test_w5_a_change_of_any_window_needs_a_new_revision() -> None:
     digest = sha256()
     for messages in map(conversation, range(4)):
@@ -53,6 +72,10 @@ def test_w5_a_change_of_any_window_needs_a_new_revision() -> None:
             for end in range(5, len(messages), 5):
                 window = fit(messages[:end], model="gpt-4o", budget=2_000, policy=policy)
                 digest.update(msgspec.json.encode(window.messages))
+    for messages in map(ui_conversation, range(4)):
+        for end in range(2, len(messages), 2):
+            window = fit(messages[:end], model="gpt-4o", budget=800, format="ai-sdk")
+            digest.update(msgspec.json.encode(window.messages))
     assert DIGESTS[REVISION] == digest.hexdigest()[:16], "raise strategies.REVISION"
 
 
