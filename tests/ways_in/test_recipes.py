@@ -12,6 +12,7 @@ from support.ways_in.outcomes import HEADER, Outcome
 from support.ways_in.recipes import Run, Variant, all_runs
 
 RUNS = all_runs()
+TESTED = [run for run in RUNS.values() if not run.recipe.for_comparison]
 
 
 class RecipeFailed(Exception):
@@ -43,14 +44,14 @@ def check(outcome: Outcome) -> None:
         raise RecipeFailed(table)
 
 
-@pytest.mark.parametrize("run", [case(run) for run in RUNS.values() if run.variant.short])
+@pytest.mark.parametrize("run", [case(run) for run in TESTED if run.variant.short])
 def test_a_recipe_holds_in_a_short_run(run: Run, short: Harness) -> None:
     check(short.measure(run))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)  # The first run of a language installs its packages.
-@pytest.mark.parametrize("run", [case(run) for run in RUNS.values()])
+@pytest.mark.parametrize("run", [case(run) for run in TESTED])
 def test_a_recipe_holds_in_a_long_run(run: Run, full: Harness) -> None:
     try:
         check(full.measure(run))

@@ -27,7 +27,8 @@ def main() -> int:
             outcome = harness.measure(run)
             print(outcome.row, flush=True)
             print(outcome.error, end="", file=sys.stderr)
-            has_failed |= bool(outcome.faults) and not run.variant.fails
+            may_have_faults = run.variant.fails or run.recipe.for_comparison
+            has_failed |= bool(outcome.error or (outcome.faults and not may_have_faults))
     return int(has_failed)
 
 
