@@ -23,9 +23,7 @@ from google.adk.runners import Runner
 from google.adk.sessions import InMemorySessionService
 from google.genai import types
 from langchain.agents import create_agent
-from langchain_core.chat_history import InMemoryChatMessageHistory
-from langchain_core.messages import HumanMessage, ToolMessage
-from langchain_core.runnables.history import RunnableWithMessageHistory
+from langchain_core.messages import HumanMessage
 from langchain_openai import ChatOpenAI
 from langgraph.checkpoint.memory import InMemorySaver
 from llama_index.core.agent.workflow import FunctionAgent
@@ -41,7 +39,6 @@ from test_google_adk_runs import Scripted
 from contextstore import AsyncStore, Context, Store
 from contextstore.frameworks.agent_framework import ContextStoreHistoryProvider
 from contextstore.frameworks.google_adk import ContextStoreSessionService
-from contextstore.frameworks.langchain import ContextStoreChatHistory
 from contextstore.frameworks.langchain_agents import ContextStoreWindow
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.llama_index import ContextStoreMemory
@@ -59,7 +56,7 @@ NOTES = ("[erased]", "[start]")
 """These stand for a question that is erased or hidden."""
 CHANGES = ["picture", "huge", "erase question", "erase result", "summary", "note", "turn"]
 CHANGES += ["hide question", "clear"]
-SAVE_LATE = ("agent_framework", "langchain", "llama_index")
+SAVE_LATE = ("agent_framework", "llama_index")
 """These save a result with the answer after it. A window shortens only its newest result, so here
 another writer appends the huge one."""
 
@@ -175,24 +172,6 @@ def human(text: str, has_picture: bool) -> HumanMessage:
     return HumanMessage([{"type": "text", "text": text}, picture] if has_picture else text)
 
 
-def langchain(setup: Setup) -> App:
-    provider = ScriptedOpenAI(steps=1)
-    history = (
-        ContextStoreChatHistory(setup.id, setup.store, **setup.settings)
-        if setup.store
-        else InMemoryChatMessageHistory()
-    )
-    model = chat_model(provider).bind_tools([setup.weather])
-    chain = RunnableWithMessageHistory(model, lambda _: history)
-    config: Any = {"configurable": {"session_id": setup.id}}
-
-    async def ask(text: str, has_picture: bool) -> None:
-        (call,) = (await chain.ainvoke([human(text, has_picture)], config)).tool_calls
-        await chain.ainvoke([ToolMessage(setup.weather(), tool_call_id=call["id"])], config)
-
-    return ask, provider.inputs
-
-
 def langgraph(setup: Setup) -> App:
     provider = ScriptedOpenAI(steps=1)
     agent = create_agent(
@@ -236,7 +215,7 @@ APPS: dict[str, Callable[[Setup], App]] = {
     },
     **{
         app.__name__: app
-        for app in (pydantic_ai, agent_framework, google_adk, langchain, langgraph, llama_index)
+        for app in (pydantic_ai, agent_framework, google_adk, langgraph, llama_index)
     },
 }
 

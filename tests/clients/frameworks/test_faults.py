@@ -22,7 +22,6 @@ from pydantic_ai.models.function import AgentInfo, FunctionModel
 from contextstore import AsyncStore, Store
 from contextstore.frameworks.agent_framework import ContextStoreHistoryProvider
 from contextstore.frameworks.google_adk import ContextStoreSessionService
-from contextstore.frameworks.langchain import ContextStoreChatHistory
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.llama_index import ContextStoreMemory
 from contextstore.frameworks.openai_agents import ContextStoreSession
@@ -116,18 +115,6 @@ def google_adk(chat_id: str, store: AsyncStore, budget: int | None) -> Seat:
     return add, read
 
 
-def langchain(chat_id: str, store: Store, budget: int | None) -> Seat:
-    history = ContextStoreChatHistory(chat_id, store, budget=budget)
-
-    async def add(id: str) -> None:
-        call = {"id": id, "name": "find", "args": {}}
-        result = ToolMessage(FOUND, tool_call_id=id)
-        messages = [HumanMessage("Go on."), AIMessage("", tool_calls=[call]), result]
-        await history.aadd_messages([*messages, AIMessage("Yes.")])
-
-    return add, history.aget_messages
-
-
 def llama_index(chat_id: str, store: Store, budget: int | None) -> Seat:
     memory = ContextStoreMemory(chat_id, store, budget=budget)
 
@@ -163,7 +150,7 @@ def langgraph(chat_id: str, store: Store, budget: int | None) -> Seat:
     return add, read
 
 
-WITH_WINDOWS = [openai_agents, pydantic_ai, agent_framework, google_adk, langchain, llama_index]
+WITH_WINDOWS = [openai_agents, pydantic_ai, agent_framework, google_adk, llama_index]
 
 
 @pytest.fixture

@@ -19,7 +19,6 @@ from pydantic_ai.models.test import TestModel
 from contextstore import AsyncStore, Store
 from contextstore.frameworks.agent_framework import ContextStoreHistoryProvider
 from contextstore.frameworks.google_adk import ContextStoreSessionService
-from contextstore.frameworks.langchain import ContextStoreChatHistory
 from contextstore.frameworks.langchain_agents import ContextStoreWindow
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.llama_index import ContextStoreMemory
@@ -60,12 +59,6 @@ async def google_adk(id: str, stores: Any, text: str, **settings: Any) -> Any:
     return await service.get_session(**names)
 
 
-async def langchain(id: str, stores: Any, text: str, **settings: Any) -> Any:
-    history = ContextStoreChatHistory(id, stores[0], **settings)
-    history.add_user_message(text)
-    return history.messages
-
-
 async def llama_index(id: str, stores: Any, text: str, **settings: Any) -> Any:
     memory = ContextStoreMemory(id, stores[0], **settings)
     memory.put(ChatMessage(text))
@@ -100,7 +93,7 @@ SHARED: dict[Any, Callable[[Any], Any]] = {
     langgraph: lambda config: {"user": config["configurable"]["user_id"]},
 }
 """The adapters that serve many users, each with a function for its metadata."""
-OTHERS = [openai_agents, pydantic_ai, langchain, llama_index, langgraph_with_any_id]
+OTHERS = [openai_agents, pydantic_ai, llama_index, langgraph_with_any_id]
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ from langchain_core.messages import (  # type: ignore[import-not-found]
     BaseMessage,
     ToolMessage,
     convert_to_messages,
+    messages_from_dict,
 )
 from langchain_core.runnables import RunnableConfig  # type: ignore[import-not-found]
 from langgraph.config import get_config
@@ -37,12 +38,13 @@ from contextstore.core.errors import Conflict, NotFound
 from contextstore.core.messages import JsonObject, encode, is_compressed, json_value
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import ERASED_TEXT
-from contextstore.frameworks.langchain import AGAIN, window_messages
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.policies import Policy
 from contextstore.store import PAGE, Context, Store
 
+AGAIN = "~again~"
+"""Joins the id of a message and a random key. LangChain's ids may repeat; the store's may not."""
 DIGEST = "langgraph_digest"
 """The field of a message's metadata with the digest of the conversation up to it."""
 ERASED = "erased_digest"
@@ -323,6 +325,14 @@ def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessa
     if (is_whole or is_cut) and Counter(calls) == Counter(results):
         return kept
     return window_messages(window)
+
+
+def window_messages(window: Window) -> list[BaseMessage]:
+    """The messages of a window in the format `langchain`, with the ids that the app gave them."""
+    messages = list(messages_from_dict(window.messages))
+    for message in messages:
+        message.id = message.id and message.id.partition(AGAIN)[0]
+    return messages
 
 
 def _is_blank(message: BaseMessage) -> bool:
