@@ -7,6 +7,8 @@ import pytest
 
 from context_windows import HistoryTools, convert, fit
 from context_windows.api.request_types import Format
+from context_windows.messages.cuts import CUT_TEXT
+from context_windows.messages.parts import PLACEHOLDER_TEXT
 
 ROWS = "".join(f"row {number} is ok\n" for number in range(600))
 LOG = f"{ROWS}The parcel P-77 is in Évora.\n{ROWS}"
@@ -72,3 +74,9 @@ def test_a_search_finds_neither_itself_nor_hidden_messages_nor_reasoning() -> No
     assert "no message #1" in tools.call("read_message", {"seq": 1})
     assert tools.call("read_message", {"seq": 2}) == "[history: #2 assistant]\nHello."
     assert "Only this" in tools.call("read_message", {"seq": 2, "conversation": "other"})
+
+
+def test_the_descriptions_quote_the_markers_of_a_window() -> None:
+    descriptions = str(HistoryTools.definitions())
+    assert f"of message seq 12{CUT_TEXT}" in descriptions
+    assert PLACEHOLDER_TEXT.format(12).partition("message")[2] in descriptions
