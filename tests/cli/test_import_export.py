@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from context_windows import fit
+from contextstore import Store
 from support.api.cluster_calls import send
 from support.archive.archive_calls import metric
 from support.machine.waiting import wait_until
@@ -408,6 +409,20 @@ def test_export_omits_deleted_contexts(node: RunningNode, tmp_path: Path) -> Non
     assert [
         line["id"] for line in exported_lines(run_command("export", "--url", node.url).stdout)
     ] == ["chat-002"]
+
+
+@pytest.mark.slow
+def test_checkpoints_are_exported_but_not_listed(node: RunningNode, tmp_path: Path) -> None:
+    ids = [f"a~langgraph:{number}" for number in range(3)] + ["b"]
+    lines = [{**conversation(1), "id": id} for id in ids]
+    imported(node, write_lines(tmp_path / "chats.jsonl", lines))
+
+    exported = exported_lines(run_command("export", "--url", node.url).stdout)
+
+    assert [line["id"] for line in exported] == ids
+    with Store(node.url) as store:
+        assert [each.id for each in store.list_page(limit=1).contexts] == ["b"]
+        assert [each.id for each in store.list("a~langgraph:")] == ids[:3]
 
 
 @pytest.mark.slow

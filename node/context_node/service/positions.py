@@ -64,11 +64,12 @@ def _scan(
     for (one, is_sure), _ in groupby(merge(*streams)):
         if before is not None and one >= before:
             return
-        if (is_sure or _matches(replica, wanted, one[1])) and not wanted.skips(one[1]):
+        is_skipped = wanted.skips(one[1])
+        if not is_skipped and (is_sure or _matches(replica, wanted, one[1])):
             yield one
             if not (count := count - 1):
                 return
-        if not is_sure and (reads := reads + 1) % READS_PER_SLICE == 0:
+        if (is_skipped or not is_sure) and (reads := reads + 1) % READS_PER_SLICE == 0:
             yield None
 
 

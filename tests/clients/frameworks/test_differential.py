@@ -331,8 +331,7 @@ async def test_the_model_gets_what_it_gets_from_the_frameworks_own_store(
         for ask in (ask_theirs, ask_ours):
             await ask(f"Question {number}.", change == "picture")
         if interference is None:
-            found = store.list(metadata={"user": chat_id})
-            (info,) = [each for each in found if each.metadata.get("langgraph") != "checkpoints"]
+            (info,) = store.list(metadata={"user": chat_id})
             chat = store.context(info.id)
             interference = Interference(chat, framework)
         expected = interference.expected

@@ -104,11 +104,11 @@ async def test_erasing_a_user_leaves_nothing(
 ) -> None:
     id, stores = uuid.uuid4().hex, (store, async_store)
     settings = {"metadata": function or {"user": id}, "policy": POLICY, "retention": "30d"}
-    others = {each.id for each in store.list()}
+    others = {each.id for each in store.list(status="any")}
     for text in ("hunter2", "Again"):  # The client remembers that it has sent the settings.
         known = str(await say(id, stores, text, **settings))
         assert ("hunter2" in known) == (text == "hunter2")
-        own = [each for each in store.list() if each.id not in others]
+        own = [each for each in store.list(status="any") if each.id not in others]
         assert all(each.retention == "30d" for each in own)
         assert all(each.policy["config"].get("limit") == 60 for each in own if each.last_seq)
 
@@ -122,14 +122,14 @@ def test_checkpoints_are_erased_with_the_context_of_their_thread(
     store: Store, chat_id: str, by_prefix: bool
 ) -> None:
     saver, window = ContextStoreSaver(store), ContextStoreWindow(store, metadata={"user": chat_id})
-    others = {each.id for each in store.list()}
+    others = {each.id for each in store.list(status="any")}
     for text in ("hunter2", "Again"):
         known = str(ask_graph(f"{chat_id}:1", text, saver, window))
         assert ("hunter2" in known) == (text == "hunter2")
 
         store.erase(chat_id) if by_prefix else store.erase(metadata={"user": chat_id})
 
-        assert {each.id for each in store.list()} == others
+        assert {each.id for each in store.list(status="any")} == others
 
 
 def test_the_checkpoints_of_a_failed_run_are_erased_with_their_thread(
@@ -140,26 +140,29 @@ def test_the_checkpoints_of_a_failed_run_are_erased_with_their_thread(
         raise ConnectionError
 
     builder = StateGraph(MessagesState).add_node("fail", fail).set_entry_point("fail")
-    graph, others = builder.compile(ContextStoreSaver(store)), {each.id for each in store.list()}
+    graph, others = (
+        builder.compile(ContextStoreSaver(store)),
+        {each.id for each in store.list(status="any")},
+    )
     thread: Any = {"configurable": {"thread_id": chat_id}}
     with pytest.raises(ConnectionError):
         graph.invoke({"messages": [("user", "hunter2")]}, thread, durability="sync")
 
     store.erase(metadata={"user": chat_id})
 
-    assert {each.id for each in store.list()} == others
+    assert {each.id for each in store.list(status="any")} == others
 
 
 def test_a_deleted_thread_leaves_no_context(store: Store, chat_id: str) -> None:
-    saver, others = ContextStoreSaver(store), {each.id for each in store.list()}
+    saver, others = ContextStoreSaver(store), {each.id for each in store.list(status="any")}
     for id in (chat_id, f"ü/{chat_id}"):
         ask_graph(id, "Hello", saver)
         saver.delete_thread(id)
-    assert {each.id for each in store.list()} == others
+    assert {each.id for each in store.list(status="any")} == others
 
 
 def test_the_window_deletes_a_thread_with_its_checkpoints(store: Store, chat_id: str) -> None:
-    window, others = ContextStoreWindow(store), {each.id for each in store.list()}
+    window, others = ContextStoreWindow(store), {each.id for each in store.list(status="any")}
     ask_graph(chat_id, "hunter2", ContextStoreSaver(store), window)
     window.delete_thread(chat_id)
-    assert {each.id for each in store.list()} == others
+    assert {each.id for each in store.list(status="any")} == others

@@ -24,7 +24,7 @@ from itertools import islice
 from types import EllipsisType
 from typing import Any, TypeAlias
 
-from langchain_core.runnables import RunnableConfig  # type: ignore[import-not-found]
+from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import (
     WRITES_IDX_MAP,
     BaseCheckpointSaver,
@@ -340,8 +340,9 @@ class ContextStoreSaver(BaseCheckpointSaver):
         if config is not None and config["configurable"].get("checkpoint_ns") is not None:
             return [_location(config)]
         prefix = "" if config is None else _prefix(_location(config)[0])
-        found = self._store.list(prefix, metadata={"langgraph": MARK["langgraph"]})
-        return [(info.metadata["thread_id"], info.metadata["checkpoint_ns"]) for info in found]
+        found = self._store.list(prefix, metadata={"langgraph": MARK["langgraph"]}, status="any")
+        active = [info.metadata for info in found if info.status == "active"]
+        return [(each["thread_id"], each["checkpoint_ns"]) for each in active]
 
     def _lineage(
         self, thread_id: str, namespace: str, wanted: str | None, first_page: int
@@ -482,7 +483,8 @@ def _newest_first(context: Context, limit: int) -> Iterator[dict[str, Any]]:
 
 
 def _prefix(thread_id: str) -> str:
-    """The beginning of the ids of a thread's contexts. Some apps name threads by UUID objects."""
+    """The beginning of the ids of a thread's contexts. Some apps name threads by UUID objects.
+    The server leaves ids with `~langgraph:` out of its lists of chats."""
     start = THREAD_ID_START.findall(str(thread_id))[0]
     return f"{start}~langgraph:{_digest(str(thread_id))}:"
 

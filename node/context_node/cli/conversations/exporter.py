@@ -74,7 +74,7 @@ class Exporter:
         `after` is the last id that an earlier run wrote; contexts up to it are skipped."""
 
         async def remaining() -> AsyncIterator[dict[str, Any]]:
-            async for view in self._selected(selector) if selector else list_contexts(self._client):
+            async for view in self._selected(selector) if selector else self._all():
                 if view["id"] > after:
                     yield view
                 else:
@@ -83,6 +83,12 @@ class Exporter:
         await in_order(remaining(), self._fetch, self._write, self._concurrency)
         self._out.flush()
         return self.report
+
+    async def _all(self) -> AsyncIterator[dict[str, Any]]:
+        """All active contexts. Only a list of all statuses has LangGraph's checkpoints."""
+        async for view in list_contexts(self._client, status="any"):
+            if view["status"] == "active":
+                yield view
 
     async def _selected(self, selector: Mapping[str, str]) -> AsyncIterator[dict[str, Any]]:
         """Views that have only the id. Contexts are then read one by one, so that each can be

@@ -13,6 +13,9 @@ from context_node.state.shard import index_terms as terms
 from context_node.state.shard.context import STATUSES, ContextMeta, problems
 from context_node.state.shard.sharing import is_profile
 
+CHECKPOINTS_SIGN = "~langgraph:"
+"""The text in the ids of the contexts in which the Python client keeps LangGraph's checkpoints."""
+
 Position = tuple[int, str]
 """Where a context is in a list, which is in ascending order: the negative of the time that orders
 the list (Unix milliseconds; 0 in a list by id), and the id."""
@@ -47,9 +50,15 @@ class ListFilter:
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
 
     def skips(self, context_id: str) -> bool:
-        """A profile is no chat of its user, so a list by metadata has it only with all statuses."""
+        """Whether the list leaves out this context because it is not a chat. A list by metadata
+        skips profiles, and any list skips checkpoints unless its prefix asks for them. A list of
+        all statuses skips nothing, because erasures and exports rely on it."""
         request = self._request
-        return bool(request.metadata) and request.status != "any" and is_profile(context_id)
+        if request.status == "any":
+            return False
+        if CHECKPOINTS_SIGN in context_id:
+            return CHECKPOINTS_SIGN not in self.prefix
+        return bool(request.metadata) and is_profile(context_id)
 
     def searches(self) -> list[Search]:
         """What to look up. The caller also compares `statuses` and `prefix`."""
