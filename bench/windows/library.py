@@ -89,7 +89,7 @@ def one_history(conversations: list[Json], tokens: int) -> list[Json]:
 def all_ways(messages: list[Json], budget: int) -> dict[str, Callable[[int], object]]:
     """By name, functions that make the window of the first messages."""
     sys.path.append(str(install("windows")))
-    from langchain_core.messages import convert_to_messages, trim_messages  # type: ignore[import-not-found]
+    from langchain_core.messages import convert_to_messages, trim_messages
     from langchain_openai import ChatOpenAI  # type: ignore[import-not-found]
 
     registry.ENCODINGS["o200k_base"] = encoding("o200k_base")  # tiktoken would download it.

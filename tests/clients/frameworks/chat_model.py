@@ -26,6 +26,8 @@ class ScriptedModel(BaseChatModel):
         return self
 
     def _generate(self, messages: list[BaseMessage], *_: Any, **options: Any) -> ChatResult:
+        # A window puts a placeholder before a conversation that begins with an answer.
+        messages = [each for each in messages if each.text != "[start]"]
         given = json.dumps(convert_to_openai_messages(messages), sort_keys=True)
         self.inputs.append(given)
         mark, last = f"{zlib.crc32(given.encode()):x}", messages[-1]

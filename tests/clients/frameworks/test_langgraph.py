@@ -274,7 +274,8 @@ def test_repeated_ids_and_artifacts_reach_the_model(store: Store, chat_id: str) 
         ToolMessage("Here.", tool_call_id="c1", artifact=object()),
         question,
     ]
-    assert trimmed(ContextStoreWindow(store), chat_id, messages) == messages
+    kept = trimmed(ContextStoreWindow(store), chat_id, messages)
+    assert kept == [*messages[:3], HumanMessage(question.content)]
 
 
 def test_a_run_without_a_thread_is_rejected(store: Store) -> None:

@@ -10,7 +10,6 @@ message has a digest of the conversation up to it, so the head of a branch prove
 
 import asyncio
 import json
-from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -23,19 +22,22 @@ from langchain.agents.middleware import (
     ModelRequest,
     ModelResponse,
 )
-from langchain_core.messages import (  # type: ignore[import-not-found]
+from langchain.agents.structured_output import AutoStrategy, ProviderStrategy, ToolStrategy
+from langchain_core.messages import (
     AIMessage,
     BaseMessage,
+    SystemMessage,
     ToolMessage,
     convert_to_messages,
     messages_from_dict,
 )
-from langchain_core.runnables import RunnableConfig  # type: ignore[import-not-found]
+from langchain_core.runnables import RunnableConfig
+from langchain_core.utils.function_calling import convert_to_openai_tool
 from langgraph.config import get_config
 
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, NotFound
-from contextstore.core.messages import JsonObject, encode, is_compressed, json_value
+from contextstore.core.messages import JsonObject, encode, json_value
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import ERASED_TEXT
 from contextstore.frameworks.langgraph import ContextStoreSaver
@@ -45,8 +47,9 @@ from contextstore.store import PAGE, Context, Store
 
 AGAIN = "~again~"
 """Joins the id of a message and a random key. LangChain's ids may repeat; the store's may not."""
-DIGEST = "langgraph_digest"
-"""The field of a message's metadata with the digest of the conversation up to it."""
+OWN_FIELD = "langgraph"
+"""The field of a message's metadata that holds `{"digest": …}`, the digest of the conversation up
+to the message. It is an object, because the console shows scalar fields under each message."""
 ERASED = "erased_digest"
 """The field of a note's `response_metadata` with the digest of the erased message that it replaces.
 So the conversation stays on its branch."""
@@ -63,14 +66,18 @@ class ContextStoreWindow(AgentMiddleware):
     The messages are kept in the context with the thread's id. A conversation that does not continue
     it, as after an edit or in a sub-agent, is another branch of that context.
 
+    The model, the system prompt, the tools and the response format are taken from each call. Put it
+    last in the list of middleware, so that it counts what the others add.
+
     Args:
         store: The client.
-        budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window.
+        budget: Maximum size of a request in tokens; by default what the model takes.
+        model: The real name of the model, if the agent knows it by an alias.
         policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
             gets the configuration of the run.
         retention: Time without a write after which a context is purged, such as `30d`.
+        cache_marks: Whether to add the prompt cache breakpoints that the model needs.
     """
 
     def __init__(
@@ -82,35 +89,34 @@ class ContextStoreWindow(AgentMiddleware):
         policy: str | Policy | None = None,
         metadata: Metadata[RunnableConfig] = None,
         retention: str | EllipsisType | None = ...,
+        cache_marks: bool = True,
     ) -> None:
         super().__init__()
         self._store = store
-        self._open = partial(
-            store.context, budget=budget, model=model, policy=policy, retention=retention
-        )
+        self._open = partial(store.context, budget=budget, policy=policy, retention=retention)
+        self._model = model
         self._metadata = metadata
+        self._cache_marks = cache_marks
 
-    def trim(self, messages: Sequence[BaseMessage]) -> list[BaseMessage]:
-        """The window of these messages, for a node of your own graph:
+    def trim(
+        self,
+        messages: Sequence[BaseMessage],
+        *,
+        model: Any = None,
+        instructions: str | SystemMessage | None = None,
+        tools: Sequence[Any] | None = None,
+    ) -> list[BaseMessage]:
+        """Return the input for the model in a node of your own graph: the instructions, and the
+        window of the messages.
 
-            model.invoke(window.trim(state["messages"]))
+            model.invoke(window.trim(state["messages"], model=model, tools=tools))
 
-        It stores the messages that are new. The answer follows at the next call. Raises
+        It stores the messages that are new. The model's answer is stored by the next call. `model`
+        is LangChain's chat model, and `tools` are the tools that you have bound to it. Raises
         `ValueError` if the run has no `thread_id`."""
+        system = SystemMessage(instructions) if isinstance(instructions, str) else instructions
         given = convert_to_messages(messages)
-        if not given:
-            return []
-        chat = self._chat()
-        for _ in range(TRIES_MAX):
-            head, version = _save(chat, given)
-            window = chat.window("langchain", explain=True, cache_marks=False)
-            if _branch(window)[-1:] != [head]:  # Another run of the thread has moved the head.
-                window = chat.window(
-                    "langchain", explain=True, at_version=version, cache_marks=False
-                )
-            if _branch(window)[-1:] == [head]:
-                return _messages_in(window, given)
-        raise _contended()
+        return self._input(given, _model_name(model), system, tools, self._cache_marks)
 
     def delete_thread(self, thread_id: str) -> None:
         """Erase the context of a thread for good, and the checkpoints of a `ContextStoreSaver`."""
@@ -120,7 +126,7 @@ class ContextStoreWindow(AgentMiddleware):
     def before_agent(self, state: AgentState, runtime: Any) -> dict[str, Any] | None:
         """Put notes in place of the state's erased messages. Tools and other middleware read the
         state, and may send it to a model for a summary."""
-        erased = _erased_ids(self._chat())
+        erased = _erased_ids(self._store, _thread_id())
         notes = [
             _note_for(each)
             for each in state["messages"]
@@ -142,31 +148,121 @@ class ContextStoreWindow(AgentMiddleware):
         return await handler(await asyncio.to_thread(self._with_window, request))
 
     def after_agent(self, state: AgentState, runtime: Any) -> None:
-        if state["messages"]:
+        if not state["messages"]:
+            return
+        try:
+            # Settings without the call's instructions and tools would rewrite the window.
+            _save(self._store.context(_thread_id()), state["messages"], create=False)
+        except NotFound:
             _save(self._chat(), state["messages"])
 
     async def aafter_agent(self, state: AgentState, runtime: Any) -> None:
         await asyncio.to_thread(self.after_agent, state, runtime)
 
     def _with_window(self, request: ModelRequest) -> ModelRequest:
-        return request.override(messages=self.trim(request.messages))
+        settings = request.model_settings
+        model = settings.get("model") or _model_name(request.model)
+        tools = [*request.tools, *_output_tools(request.response_format)]
+        # LangChain's caching middleware may have set breakpoints, and Claude accepts only four.
+        cache_marks = self._cache_marks and "cache_control" not in settings
+        messages = self._input(request.messages, model, request.system_message, tools, cache_marks)
+        has_system = request.system_message and messages and messages[0].type == "system"
+        system = messages.pop(0) if has_system else None
+        return request.override(system_message=system, messages=messages)
 
-    def _chat(self) -> Context:
-        config = get_config()
-        thread_id = config.get("configurable", {}).get("thread_id")
-        if thread_id is None:
-            raise ValueError(
-                'ContextStoreWindow needs a thread: run with {"configurable": {"thread_id": id}}.'
-            )
-        return self._open(str(thread_id), metadata=metadata_for(self._metadata, config) or None)
+    def _input(
+        self,
+        given: Sequence[BaseMessage],
+        model: str | None,
+        system: SystemMessage | None,
+        tools: Sequence[Any] | None,
+        cache_marks: bool,
+    ) -> list[BaseMessage]:
+        """Store the new messages, and return the window with the system message."""
+        if not given:
+            return [system] if system else []
+        chat = self._chat(
+            model=self._model or model,
+            instructions=_instructions(system) if system else ...,
+            tools=... if tools is None else [*map(_definition, tools)],
+        )
+        read = partial(chat.window, "langchain", explain=True, cache_marks=cache_marks)
+        for _ in range(TRIES_MAX):
+            head, version = _save(chat, given)
+            window = read()
+            if _branch(window)[-1:] != [head]:  # Another run of the thread has moved the head.
+                window = read(at_version=version)
+            if _branch(window)[-1:] == [head]:
+                return _with_system(window, _messages_in(window, given), system)
+        raise _contended()
+
+    def _chat(self, **settings: Any) -> Context:
+        metadata = metadata_for(self._metadata, get_config()) or None
+        return self._open(_thread_id(), metadata=metadata, **{"model": self._model, **settings})
 
 
-def _erased_ids(chat: Context) -> set[str]:
+def _thread_id() -> str:
+    thread_id = get_config().get("configurable", {}).get("thread_id")
+    if thread_id is None:
+        raise ValueError(
+            'ContextStoreWindow needs a thread: run with {"configurable": {"thread_id": id}}.'
+        )
+    return str(thread_id)
+
+
+def _model_name(model: Any) -> str | None:
+    # Each provider's class has its own attribute for the name, but all report it for tracing.
+    parameters: JsonObject = getattr(model, "_get_ls_params", dict)()
+    return parameters.get("ls_model_name") or None
+
+
+def _instructions(system: SystemMessage) -> str | list[Any]:
+    content: str | list[Any] = system.content
+    if isinstance(content, str):
+        return content
+    return [{"type": "text", "text": each} if isinstance(each, str) else each for each in content]
+
+
+def _system_message(original: SystemMessage, content: Any) -> SystemMessage:
+    """Return the system message with the window's content, such as a cache breakpoint. If the
+    window has only joined its text blocks, return the original."""
+    given = _instructions(original)
+    text = given if isinstance(given, str) else "\n\n".join(block["text"] for block in given)
+    return original if content == text else original.model_copy(update={"content": content})
+
+
+def _definition(tool: Any) -> Any:
+    return tool if isinstance(tool, dict) else convert_to_openai_tool(tool)
+
+
+def _output_tools(response_format: Any) -> list[JsonObject]:
+    """Return the schemas of a structured response as tools, so that their tokens are counted."""
+    if response_format is None:
+        return []
+    if isinstance(response_format, ToolStrategy):
+        specs = {each.name: each for each in response_format.schema_specs}
+    elif isinstance(response_format, ProviderStrategy):
+        specs = {"structured_response": response_format.schema_spec}
+    else:
+        is_auto = isinstance(response_format, AutoStrategy)
+        strategy = ToolStrategy(response_format.schema if is_auto else response_format)
+        # LangChain would give a schema without a title another random name in each call.
+        specs = {f"structured_response_{n}": each for n, each in enumerate(strategy.schema_specs)}
+    return [
+        {"type": "function", "function": {"name": name, "parameters": spec.json_schema}}
+        for name, spec in specs.items()
+    ]
+
+
+def _erased_ids(store: Store, thread_id: str) -> set[str]:
     """The graph's ids of the erased messages of the active branch."""
+    chat = store.context(thread_id)
     try:
-        ranges = chat.window("langchain", explain=True).explanation
+        # Unlike `chat.window`, a GET leaves the settings of the last call in place.
+        body = store.request("GET", f"{chat._calls.path}/context", query={"explain": "true"})
     except NotFound:
         return set()
+    ranges = Window(body, None).explanation
     ids = set()
     for seq in _seqs(each for each in ranges if each.get("reason") == "erasure"):
         for message in chat.page(after_seq=seq - 1, limit=1, media="reference").messages:
@@ -187,11 +283,14 @@ def _note_for(message: BaseMessage) -> BaseMessage:
     return message.model_copy(update=blank)
 
 
-def _save(chat: Context, messages: Sequence[BaseMessage]) -> tuple[int, int]:
+def _save(
+    chat: Context, messages: Sequence[BaseMessage], create: bool | None = None
+) -> tuple[int, int]:
     """Make these messages the active branch, and append those that are new. Returns the seq of the
     last one, and the version of the window after it."""
     stored = _stored(messages)
-    lengths = {each["data"]["metadata"][DIGEST]: count for count, each in enumerate(stored, 1)}
+    lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
+    append = partial(chat.append, create=create)
     head, length, erased = _longest_prefix(chat, lengths)
     # The graph's copy of an erased message must not be stored again. An edit needs a new id.
     while length < len(stored) and (seq := erased.get((head, stored[length]["data"]["id"]))):
@@ -201,16 +300,16 @@ def _save(chat: Context, messages: Sequence[BaseMessage]) -> tuple[int, int]:
     for batch in _batches(stored[length:], {id for _, id in erased}):
         if isinstance(batch, str):  # An earlier message has changed, so its tombstone is copied.
             tombstone = {"id": f"{batch}{AGAIN}{new_key()}", "parts": [], "erased": True}
-            appended = chat.append({**tombstone, "role": "user"}, parent=head)
+            appended = append({**tombstone, "role": "user"}, parent=head)
             head = appended.seq
             continue
         try:
-            appended = chat.append(batch, format="langchain", parent=head)
+            appended = append(batch, format="langchain", parent=head)
         except Conflict as error:
             if error.code != "idempotency_conflict":
                 raise
             # LangGraph keeps the id of an edited message, and those of the messages after it.
-            appended = chat.append([*map(_with_new_id, batch)], format="langchain", parent=head)
+            appended = append([*map(_with_new_id, batch)], format="langchain", parent=head)
         head = appended.seq
     return head, appended.version
 
@@ -226,7 +325,8 @@ def _stored(messages: Sequence[BaseMessage]) -> list[JsonObject]:
             data["id"] = None
         ids.add(data["id"])
         digest.update((message.response_metadata.get(ERASED) or _digest(data)).encode())
-        data["metadata"] = {**(data.get("metadata") or {}), DIGEST: digest.hexdigest()}
+        own = {OWN_FIELD: {"digest": digest.hexdigest()}}
+        data["metadata"] = {**(data.get("metadata") or {}), **own}
         stored.append(value)
     return stored
 
@@ -240,6 +340,12 @@ def _json_of(message: BaseMessage) -> JsonObject:
 def _digest(data: JsonObject) -> str:
     text = json.dumps(json.loads(encode(data)), sort_keys=True)
     return blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+def _digest_in(message: Mapping[str, Any]) -> str:
+    """The digest in a message's metadata; empty for a message of another writer."""
+    own = message["metadata"].get(OWN_FIELD)
+    return str(own.get("digest")) if isinstance(own, dict) else ""
 
 
 def _with_new_id(message: JsonObject) -> JsonObject:
@@ -259,7 +365,7 @@ def _longest_prefix(
         page = chat.page(before_seq=before, limit=limit, branch="all", media="reference")
         for message in reversed(page.messages):
             seq = message["seq"]
-            if length := lengths.get(message["metadata"].get(DIGEST)):
+            if length := lengths.get(_digest_in(message)):
                 return seq, length, erased
             if message.get("erased") and (id := message.get("id")):
                 erased.setdefault((message.get("parent", seq - 1), id.partition(AGAIN)[0]), seq)
@@ -298,53 +404,33 @@ def _seqs(ranges: Iterable[JsonObject]) -> list[int]:
 
 
 def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessage]:
-    """The graph's own objects, if the window only leaves some out. Otherwise the server's, which
-    have instructions, summaries, markers for missing results, only the reasoning that is still
-    valid, and the shape that the context's model takes."""
-    if "instructions_tokens" in window.body or ("model" in window.body and window.omitted):
-        return window_messages(window)
-    if any(
-        {"identifiers", "notes"} & set(each) or is_compressed(each) for each in window.explanation
-    ):
-        return window_messages(window)
-    states = {each["state"] for each in window.explanation} - {"other_branch"}
-    is_whole = states <= {"here", "blank"}
-    here = set(_seqs(each for each in window.explanation if each["state"] == "here"))
-    # A copied tombstone is blank in the store, but not in the graph.
-    kept = [
-        each
-        for seq, each in zip(_branch(window), given, strict=True)
-        if seq in here or (is_whole and _is_blank(each))
-    ]
-    answers = [message for message in kept if isinstance(message, AIMessage)]
-    calls = [
-        call["id"] for each in answers for call in (*each.tool_calls, *each.invalid_tool_calls)
-    ]
-    results = [message.tool_call_id for message in kept if isinstance(message, ToolMessage)]
-    is_cut = states <= {"here", "blank", "evicted"} and not any(map(_has_reasoning, answers))
-    if (is_whole or is_cut) and Counter(calls) == Counter(results):
-        return kept
-    return window_messages(window)
-
-
-def window_messages(window: Window) -> list[BaseMessage]:
-    """The messages of a window in the format `langchain`, with the ids that the app gave them."""
-    messages = list(messages_from_dict(window.messages))
-    for message in messages:
+    """Return the window's messages. Each unchanged message is the graph's own object."""
+    by_id = {each.id: each for each in given}
+    messages = []
+    for message in messages_from_dict(window.messages):
         message.id = message.id and message.id.partition(AGAIN)[0]
+        original = by_id.get(message.id)
+        is_unchanged = original is not None and _sent_fields(original) == _sent_fields(message)
+        messages.append(original if is_unchanged else message)
     return messages
 
 
-def _is_blank(message: BaseMessage) -> bool:
-    if isinstance(message, AIMessage) and (message.tool_calls or message.invalid_tool_calls):
-        return False
-    return not message.text.strip() and all(
-        block["type"] == "text" for block in message.content_blocks
-    )
+def _sent_fields(message: BaseMessage) -> JsonObject:
+    return {name: value for name, value in message if name != "artifact"}
 
 
-def _has_reasoning(message: AIMessage) -> bool:
-    return any(block["type"] in ("reasoning", "non_standard") for block in message.content_blocks)
+def _with_system(
+    window: Window, messages: list[BaseMessage], system: SystemMessage | None
+) -> list[BaseMessage]:
+    """Give the window's instructions the other fields of the call's system message."""
+    if system is None:
+        return messages
+    # The window lacks blank instructions, and those that another run has changed since its version.
+    if not system.text.strip() or "instructions_tokens" not in window.body:
+        return [system, *messages]
+    if messages and messages[0].type == "system":  # Some chat templates have no system role.
+        return [_system_message(system, messages[0].content), *messages[1:]]
+    return messages
 
 
 def _contended() -> Conflict:
