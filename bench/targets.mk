@@ -20,7 +20,7 @@ bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take under 
 bench-library: setup ## Compare the CPU time of `fit` with LangChain's trimmer (1 min), or its windows with a node's (ARGS=equality); DATA=FILE for your conversations
 	PYTHONPATH=tests:bench/peers $(BIN)/python bench/windows/$(call part,library,equality)
 
-bench-frameworks: setup ## Run each recipe of the manual through a long coding run, and compare its bill with that of `fit` (4 min; ARGS="langgraph library/loop/claude" for some)
+bench-frameworks: setup ## Run each recipe of the manual through a long coding run, and compare its bill with that of `fit` (4 min; ARGS="langchain library/loop/claude" for some; ARGS=lookups for a real model with the history tools)
 	PYTHONPATH=tests $(WITH) node $(BIN)/python -m support.ways_in $(ARGS)
 
 bench-tokens: setup ## Compare token counts with the original tokenizers (1 min) or with Claude's bills (ARGS=sessions), or time the node's counters on hostile text (ARGS=tables)
