@@ -272,7 +272,7 @@ def limits_of_strings(value: Any, shape: Any) -> Iterator[str]:
 
 def langchain(body: Body, model: str | None) -> Iterator[str]:
     """`messages_from_dict`, and the translation into LangChain's standard content blocks."""
-    from langchain_core.messages import messages_from_dict  # type: ignore[import-not-found]
+    from langchain_core.messages import messages_from_dict
 
     try:
         messages = messages_from_dict(body["messages"])
