@@ -167,7 +167,10 @@ def test_w14_the_reason_for_refusing_a_call_is_quoted():
     result = {"type": "tool_result", "tool_use_id": asked["tool_calls"][0]["id"], "content": output}
     refusal = {"role": "user", "content": [{**result, "is_error": True}]}
     history = [user("Fix it."), asked, refusal, *work(1), *talk(30), user("And now?")]
-    assert "- Use our logger." in fit(history, model=MODEL, budget=BUDGET).messages[0]["content"]
+    assert (
+        "- Use our logger."
+        in fit(history, model=MODEL, budget=BUDGET, format="openai").messages[0]["content"]
+    )
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Only `messages/`, `formats/` and `readers/` know how SDKs name a message's parts."""
+"""Only `messages/`, `formats/`, `readers/` and `frameworks/` know how SDKs name parts."""
 
 import ast
 import re
@@ -11,7 +11,7 @@ from context_windows.messages import binary, media, parts
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (ROOT / "node/context_node", ROOT / "windows/context_windows")
-OWNERS = ("messages", "state/messages", "formats", "readers")
+OWNERS = ("messages", "state/messages", "formats", "readers", "frameworks")
 WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")
 """These also have the names of JSON Schema."""
 FILES = {str(file.relative_to(top)): file for top in PACKAGES for file in top.rglob("*.py")}

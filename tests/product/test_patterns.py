@@ -33,6 +33,10 @@ QUICK, THOROUGH = 6, 100
 SAMPLES: dict[str, list[dict[str, Any]]] = {
     # The patterns of the settings are found where they are declared.
     "context_node.base.config.sources.checked": [{"row": SimpleNamespace(pattern=None)}],
+    "context_windows.api.history_tools._read": [{"find": "a.a.b"}],
+    "context_windows.api.text_search.best_snippets": [
+        {"query": "aab aabaab", "texts": ["a"], "each": "(?<![a-z0-9])aab(?![a-z0-9])"}
+    ],
     "context_node.http.openapi.document": [{"name": "ContextView"}],
     "context_node.state.search.snippets._matches": [{"term": "a.a.b"}],
     "context_node.state.messages.inline_files._line_patterns": [
