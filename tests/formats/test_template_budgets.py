@@ -46,12 +46,14 @@ def history(seed: int) -> list[Json]:
 
 @pytest.mark.parametrize("template", TEMPLATES, ids=lambda each: each.model)
 def test_w1_the_real_prompt_stays_within_the_budget(template: Template) -> None:
-    empty = fit([], model=template.model, budget=8_000, tools=TOOLS)
+    empty = fit([], model=template.model, budget=8_000, tools=TOOLS, warn=False)
     budget = empty.used_tokens + ROOM_TOKENS
     for seed in range(8):
         messages = history(seed)
         ends = [end for end in range(1, len(messages)) if messages[end]["role"] == "assistant"]
         for end in ends[1::16]:
-            window = fit(messages[:end], model=template.model, budget=budget, tools=TOOLS)
+            window = fit(
+                messages[:end], model=template.model, budget=budget, tools=TOOLS, warn=False
+            )
             prompt = template.render(window.messages, window.request.get("tools"))
             assert template.count(prompt) <= window.used_tokens <= budget, (seed, end)

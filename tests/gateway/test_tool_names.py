@@ -53,7 +53,7 @@ def test_the_library_has_the_same_names():
     made = {"type": "function_call", "call_id": "a", "name": "query", "namespace": "staging"}
     done = {"type": "function_call_output", "call_id": "a", "output": "ok"}
     items, tools = [user("Go"), {**made, "arguments": "{}"}, done], servers("production", "staging")
-    window = fit(items, model="gpt-5.5", tools=tools, format="openai")
+    window = fit(items, model="gpt-5.5", tools=tools, format="openai", warn=False)
     assert offered(window.request) == ["production__query", "staging__query"]
     assert window.messages[1]["tool_calls"][0]["function"]["name"] == "staging__query"
 

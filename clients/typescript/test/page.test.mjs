@@ -47,7 +47,9 @@ test("the examples with OpenAI's client", async () => {
   process.env.OPENAI_BASE_URL = `http://127.0.0.1:${address.port}`;
   process.env.OPENAI_API_KEY = "none";
 
-  const [first, , , turn, reading] = EXAMPLES;
+  const [first, turn, reading] = ["new Store(", "async function reply(", "page.head_seq"].map(
+    (text) => EXAMPLES.find((code) => code.includes(text)) ?? "",
+  );
   const id = `page-${Date.now()}`;
   const { reply } = await run(
     "turn",

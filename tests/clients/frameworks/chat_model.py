@@ -28,7 +28,7 @@ class ScriptedModel(BaseChatModel):
     def _generate(self, messages: list[BaseMessage], *_: Any, **options: Any) -> ChatResult:
         # A window puts a placeholder before a conversation that begins with an answer.
         messages = [each for each in messages if each.text != "[start]"]
-        given = json.dumps(convert_to_openai_messages(messages), sort_keys=True)
+        given = json.dumps(_joined(convert_to_openai_messages(messages)), sort_keys=True)
         self.inputs.append(given)
         mark, last = f"{zlib.crc32(given.encode()):x}", messages[-1]
         is_order = last.type == "human" and last.text.startswith("Use ")
@@ -43,3 +43,15 @@ class ScriptedModel(BaseChatModel):
         if tool == "task":  # It starts a sub-agent.
             return {"description": f"Use {self.delegated}. {mark}", "subagent_type": "helper"}
         return {"topic": mark}
+
+
+def _joined(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Join each message that has only calls to an answer right before it, as a window does."""
+    joined: list[dict[str, Any]] = []
+    for each in messages:
+        follows_answer = joined and joined[-1]["role"] == "assistant" and joined[-1]["content"]
+        if follows_answer and each.get("tool_calls") and not each["content"]:
+            text = joined.pop()["content"]  # The joined message has no speaker's name.
+            each = {"role": "assistant", "content": text, "tool_calls": each["tool_calls"]}
+        joined.append(each)
+    return joined
