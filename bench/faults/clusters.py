@@ -172,7 +172,12 @@ def largest(names: tuple[str, ...], nodes: int, limit: int, at_once: int) -> Non
 @click.argument("names", nargs=-1)
 @click.option("--limit", default=256, help="Memory limit of the gateway, in MiB.")
 @click.option("--at-once", default=50, help="Number of requests at once.")
-def gateway(names: tuple[str, ...], limit: int, at_once: int) -> None:
+@click.option(
+    "--answers",
+    type=click.IntRange(min=1),
+    help="Once so many of them are answered, the others disconnect. By default all of them wait.",
+)
+def gateway(names: tuple[str, ...], limit: int, at_once: int, answers: int | None) -> None:
     """Send the largest legal requests to a gateway in a cgroup, alone and many at once.
 
     NAMES select the rows that contain one of them, such as emoji or chat:history. The columns are
@@ -185,7 +190,7 @@ def gateway(names: tuple[str, ...], limit: int, at_once: int) -> None:
         cases = [case for case in CASES if any(name in case for name in names or [""])]
         click.echo(HEADING)
         is_clean = True
-        async for row in gateway_rows(folder, cases, limit << 20, at_once):
+        async for row in gateway_rows(folder, cases, limit << 20, at_once, answers):
             click.echo(row)
             is_clean &= row.is_clean
         return is_clean

@@ -65,10 +65,13 @@ SMALL_REQUEST = (
 
 
 async def gateway_rows(
-    folder: Path, cases: Sequence[str], limit_bytes: int, at_once: int
+    folder: Path, cases: Sequence[str], limit_bytes: int, at_once: int, answers: int | None = None
 ) -> AsyncIterator[Row]:
-    """A row for each of these `CASES`. After a kill, the next one gets a new gateway. Raises
-    `NoCgroup`."""
+    """A row for each of these `CASES`. After a kill, the next one gets a new gateway.
+
+    Once `answers` of the callers of a burst have their response, the others disconnect. By default
+    all of them wait. Raises `NoCgroup`.
+    """
     left = list(cases)
     with memory_limited("gateway", limit_bytes) as launcher, _servers(folder) as options:
         while left:
@@ -81,7 +84,7 @@ async def gateway_rows(
                     run = _Run(ours, http, Admission(limit_bytes), at_once)
                     await http.post(f"{run.url}/responses", data=_QUESTION)  # Loads a vocabulary.
                     while left and ours.process.poll() is None:
-                        yield await run.row(left.pop(0))
+                        yield await run.row(left.pop(0), answers)
 
 
 @contextmanager
@@ -107,7 +110,7 @@ class _Run:
         self._gateway, self._http, self._limits, self._at_once = gateway, http, limits, at_once
         self._stored_id = ""
 
-    async def row(self, case: str) -> Row:
+    async def row(self, case: str, answers: int | None) -> Row:
         row, process, began_s = Row(case), self._gateway.process, time.monotonic()
         path, bodies = await self._requests(*case.split(":"))
         probe = Probe(process.pid, ("127.0.0.1", urlsplit(self.url).port or 0), SMALL_REQUEST, row)
@@ -120,7 +123,8 @@ class _Run:
         try:
             row.alone[await send(0)] += 1
             count = FINISHED_CHATS if "finished" in case else self._at_once
-            row.at_once.update(await asyncio.gather(*map(send, range(1, 1 + count))))
+            sent = [asyncio.create_task(send(number)) for number in range(1, 1 + count)]
+            row.at_once.update(await _statuses(sent, None if "finished" in case else answers))
         finally:
             await asyncio.to_thread(probe.stop)
         row.took_s = time.monotonic() - began_s
@@ -181,6 +185,17 @@ class _Run:
         if not (is_endless or may_retry) and (status != 200 or b'"server_error"' in last):
             row.problems.append(f"{status} {last[-300:].decode(errors='replace')}")
         return str(status)
+
+
+async def _statuses(requests: list[asyncio.Task[str]], answers: int | None) -> list[str]:
+    """Wait for so many of the requests, or for all, and cancel the rest. Their status is `left`."""
+    waiting = set(requests)
+    while waiting and (answers is None or len(requests) - len(waiting) < answers):
+        _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+    for request in waiting:
+        request.cancel()
+    await asyncio.gather(*waiting, return_exceptions=True)
+    return ["left" if request in waiting else request.result() for request in requests]
 
 
 async def _pieces(data: bytes, letter: bytes = b"a") -> AsyncIterator[bytes]:
