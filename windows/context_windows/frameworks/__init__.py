@@ -6,7 +6,7 @@ frameworks that you use need to be installed.
 
 from typing import TypedDict
 
-from context_windows import Cache, ModelProfile, Policy, Tokenizer
+from context_windows import Cache, ModelProfile, Policy, Tokenizer, fit
 
 
 class MiddlewareOptions(TypedDict, total=False):
@@ -22,3 +22,11 @@ class MiddlewareOptions(TypedDict, total=False):
     images_max: int | None
     cache_marks: bool
     cache: Cache
+
+
+def check_options(options: MiddlewareOptions) -> None:
+    """Raise the error that `fit` would raise for these options, or `TypeError` for an unknown
+    name."""
+    if unknown := sorted(options.keys() - MiddlewareOptions.__optional_keys__):
+        raise TypeError(f"The middleware has no option {unknown[0]!r}.")
+    fit([], model="gpt-5.2", warn=False, **options)  # Any known model will do.

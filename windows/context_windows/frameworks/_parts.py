@@ -17,14 +17,6 @@ _MEDIA_TYPES = ("file", "input_image", "input_file")
 _MEDIA_NOTE = "[file left out]"
 
 
-def check_options(options: MiddlewareOptions) -> None:
-    """Raise the error that `fit` would raise for these options, or `TypeError` for an unknown
-    name."""
-    if unknown := sorted(options.keys() - MiddlewareOptions.__optional_keys__):
-        raise TypeError(f"The middleware has no option {unknown[0]!r}.")
-    fit([], model="gpt-5.2", warn=False, **options)
-
-
 def profile_of(model: str, options: MiddlewareOptions) -> ModelProfile:
     """Return the profile that `fit` uses for this model name and these options."""
     return options.get("model_profile") or model_profile(options.get("model_family") or model)

@@ -18,7 +18,7 @@ from context_windows import (
     HistoryTools,
     fit,
 )
-from context_windows.frameworks import MiddlewareOptions
+from context_windows.frameworks import MiddlewareOptions, check_options
 
 _NO_THREADS = (
     "WindowMiddleware needs the whole conversation in each request, so it cannot be used with a"
@@ -54,10 +54,7 @@ class WindowMiddleware(Middleware):
         on_window: Callable[[FittedWindow[AnthropicRequest]], object] | None = None,
         **options: Unpack[MiddlewareOptions],
     ) -> None:
-        if unknown := options.keys() - MiddlewareOptions.__annotations__.keys():
-            raise TypeError(f"WindowMiddleware has no option {min(unknown)!r}.")
-        # Invalid options fail here rather than in the first request. Any known model will do.
-        fit([], model="claude-opus-5-5", format="anthropic", warn=False, **options)
+        check_options(options)
         self._options = options
         self._has_history_tools = history_tools
         self._on_window = on_window

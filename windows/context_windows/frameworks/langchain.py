@@ -15,7 +15,7 @@ from langchain_core.tools import BaseTool, StructuredTool
 from langchain_core.utils.function_calling import convert_to_openai_tool
 
 from context_windows import FittedWindow, HistoryTools, fit
-from context_windows.frameworks import MiddlewareOptions
+from context_windows.frameworks import MiddlewareOptions, check_options
 
 
 class WindowMiddleware(AgentMiddleware):
@@ -44,9 +44,7 @@ class WindowMiddleware(AgentMiddleware):
         **options: Unpack[MiddlewareOptions],
     ) -> None:
         super().__init__()
-        if unknown := sorted(options.keys() - MiddlewareOptions.__annotations__.keys()):
-            raise TypeError(f"WindowMiddleware has no option {unknown[0]!r}.")
-        fit([], model="gpt-5.2", warn=False, **options)  # Any known model validates the options.
+        check_options(options)
         self._options = options
         self._on_window = on_window
         definitions = HistoryTools.definitions() if history_tools else []

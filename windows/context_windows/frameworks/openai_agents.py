@@ -26,8 +26,8 @@ from agents.tool_context import ToolContext
 from anyio import to_thread
 
 from context_windows import FittedWindow, HistoryTools, fit
-from context_windows.frameworks import MiddlewareOptions
-from context_windows.frameworks._parts import Json, check_options, fit_parts, profile_of
+from context_windows.frameworks import MiddlewareOptions, check_options
+from context_windows.frameworks._parts import Json, fit_parts, profile_of
 
 _CHAT_ID = "__fake_id__"
 """The id that the SDK gives to all items from APIs other than OpenAI's Responses API."""

@@ -20,8 +20,8 @@ from pydantic_ai.models import ModelRequestContext, ModelRequestParameters
 from pydantic_core import to_jsonable_python
 
 from context_windows import FittedWindow, HistoryTools
-from context_windows.frameworks import MiddlewareOptions
-from context_windows.frameworks._parts import Json, check_options, fit_parts
+from context_windows.frameworks import MiddlewareOptions, check_options
+from context_windows.frameworks._parts import Json, fit_parts
 
 _AT = "at"
 """The field of a part for `fit` that holds the position of the framework's object in its list."""
