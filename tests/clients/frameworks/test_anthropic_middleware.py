@@ -8,7 +8,7 @@ import httpx2
 import pytest
 from anthropic import Anthropic, BadRequestError
 
-from context_windows import FitWarning, InvalidInputError, InvalidPolicyError, fit
+from context_windows import FitWarning, HistoryTools, InvalidInputError, InvalidPolicyError, fit
 from context_windows.frameworks.anthropic import WindowMiddleware
 
 MODEL = "claude-opus-5-5"
@@ -75,6 +75,24 @@ def test_the_tool_runner_gets_back_what_has_left_the_window() -> None:
     assert "4711" not in str(first) and "thread" not in first
     assert "4711" in str(second["messages"][-1]) and "4711" in str(third["messages"][-1])
     assert "not found" not in str(third)
+
+
+def test_a_search_runs_once_and_only_for_its_own_conversation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    calls, call = list[Any](), HistoryTools.call
+    monkeypatch.setattr(HistoryTools, "call", lambda *given: calls.append(given) or call(*given))
+    use = {"type": "tool_use", "id": "c", "name": "search_history", "input": {"query": "code"}}
+    search = [
+        {"role": "assistant", "content": [use]},
+        {"role": "user", "content": [{"type": "tool_result", "tool_use_id": "c", "content": "?"}]},
+    ]
+    client, bodies = client_with(budget=8000, history_tools=True)
+    for code in ("4711", "4711", "0815"):
+        told = {"role": "user", "content": f"My code is {code}."}
+        client.messages.create(messages=[told, *search], **SETTINGS)
+        assert code in str(bodies[-1]["messages"][-1])
+    assert len(calls) == 2
 
 
 def test_a_thread_is_rejected_with_the_remedy() -> None:

@@ -3,8 +3,10 @@
 client = Anthropic(middleware=[WindowMiddleware(budget=100_000)])
 """
 
+import sys
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import blake2b
 from typing import Any, Unpack
 
 import httpx2
@@ -14,11 +16,15 @@ from anyio import to_thread
 from context_windows import (
     HISTORY_TOOL_NAMES,
     AnthropicRequest,
+    Cache,
     FittedWindow,
     HistoryTools,
     fit,
 )
 from context_windows.frameworks import MiddlewareOptions, check_options
+
+_RESULTS_BYTES_MAX = 8 << 20
+"""The memory for results of the history tools, unless the caller gives a `cache`."""
 
 _NO_THREADS = (
     "WindowMiddleware needs the whole conversation in each request, so it cannot be used with a"
@@ -57,9 +63,11 @@ class WindowMiddleware(Middleware):
         check_options(options)
         self._options = options
         self._has_history_tools = history_tools
+        self._results = options.get("cache") or Cache(_RESULTS_BYTES_MAX)
         self._on_window = on_window
         if history_tools:
             # The tool runner warns of calls that it cannot run, but the middleware answers these.
+            # It does so outside any request, and a middleware cannot give it tools.
             names = "|".join(HISTORY_TOOL_NAMES)
             warnings.filterwarnings("ignore", f"Tool '({names})' not found in tool runner")
 
@@ -81,7 +89,8 @@ class WindowMiddleware(Middleware):
             raise _thread_error(request)
         messages, tools = body["messages"], body.get("tools")
         if self._has_history_tools:
-            messages, tools = _with_history_results(messages), _with_history_tools(tools or [])
+            messages = _with_history_results(messages, self._results)
+            tools = _with_history_tools(tools or [])
         options = self._options.copy()
         if body.get("cache_control"):  # A fifth cache breakpoint would be an error.
             options["cache_marks"] = False
@@ -121,21 +130,30 @@ def _with_history_tools(tools: Sequence[Mapping[str, Any]]) -> list[Mapping[str,
     return [*tools, *(tool for tool in ours if tool["name"] not in names)]
 
 
-def _with_history_results(messages: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+def _with_history_results(
+    messages: Sequence[Mapping[str, Any]], cache: Cache
+) -> list[Mapping[str, Any]]:
     """Return the messages with the real result for each call of a history tool.
 
-    A call sees only the messages before it, so its result is the same in every later request.
+    A call sees only the messages before it, so its result is the same in every later request. It is
+    cached under a hash of those messages and the call.
     """
     answered: list[Mapping[str, Any]] = []
     results: dict[str, str] = {}
+    so_far = blake2b(digest_size=16)
     for message in messages:
+        so_far.update(repr(message).encode())
         if isinstance(message["content"], str):
             answered.append(message)
             continue
         blocks = []
         for block in message["content"]:
             if block["type"] == "tool_use" and block["name"] in HISTORY_TOOL_NAMES:
-                results[block["id"]] = HistoryTools(answered).call(block["name"], block["input"])
+                so_far.update(repr(block).encode())  # A message may have several calls.
+                if (result := cache.get(so_far.digest())) is None:
+                    result = HistoryTools(answered).call(block["name"], block["input"])
+                    cache.put(so_far.digest(), result, sys.getsizeof(result))
+                results[block["id"]] = result
             if block["type"] == "tool_result" and block["tool_use_id"] in results:
                 result = results.pop(block["tool_use_id"])
                 blocks.append({**block, "content": result, "is_error": False})
