@@ -365,8 +365,9 @@ class Upload:
         if size > 2 * limits.message_bytes_max:  # `read_message` knows the exact size.
             raise TooLarge(
                 f"{field} has {size} bytes; a message may have at most {limits.message_bytes_max}"
-                " without its files. Base64 in a text, in the arguments of a call, or without a"
-                " media type in a result is text; send it as a file or an image part.",
+                " without its files. Shorten it, for example in the tool that returned it, or raise"
+                " the setting message_bytes_max. Base64 in a text, in the arguments of a call, or"
+                " without a media type in a result is text; send it as a file or an image part.",
                 field=field,
             )
         self._text_bytes += size
@@ -400,7 +401,8 @@ def _check_file(size: int, limits: HttpLimits) -> None:
 def _check_rest(size: int, limits: HttpLimits) -> None:
     if size > limits.batch_bytes_max:
         raise TooLarge(
-            f"The body exceeds {limits.batch_bytes_max} bytes without its files; split it.",
+            f"The body exceeds {limits.batch_bytes_max} bytes without its files; split it,"
+            " shorten its longest message, or raise the setting batch_bytes_max.",
             field="body",
             bytes_max=limits.batch_bytes_max,
         )

@@ -324,7 +324,8 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
         if size > limits.message_bytes_max:
             raise TooLarge(
                 f"{field} has {size} bytes; a message may have at most {limits.message_bytes_max}"
-                " without its files.",
+                " without its files. Shorten it, for example in the tool that returned it, or raise"
+                " the setting message_bytes_max.",
                 field=field,
             )
     if body.id is not None and len(body.id.encode()) > limits.id_bytes_max:
