@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_windows import HistoryTools
+from context_windows import HistoryTools, fit
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.writing.preamble import write_tools
 from contextstore import Context, Policy, Store, history_tools
@@ -50,6 +50,24 @@ def test_the_library_has_the_same_definitions(format: str) -> None:
 )
 def test_the_library_gives_the_same_result(filled: Context, name: str, given: Any) -> None:
     assert HistoryTools(START).call(name, given) == filled.run_history_tool(name, given)
+
+
+@pytest.mark.parametrize("format", ["openai", "parts"])
+def test_the_library_gives_the_same_hints(node: RunningNode, format: Any) -> None:
+    history = [
+        {"role": role, "content": text}
+        for answer in (*[LOG[:300]] * 5, LOG)
+        for role, text in (("user", "Track my order."), ("assistant", answer))
+    ]
+    settings: dict[str, Any] = {"model": "gpt-5.2", "budget": 1_000, "tools": history_tools()}
+    with Store(node.url) as store:
+        chat = store.context(f"hints-{format}", **settings)
+        stores = [chat.step(format, each) for each in history][-1].messages
+    ours = fit(history, format=format, **settings).messages
+    if format == "parts":
+        ours, stores = ([each["parts"] for each in messages] for messages in (ours, stores))
+    assert ours == stores
+    assert "read_message(seq=12)" in str(ours) and "call search_history" in str(ours)
 
 
 @pytest.mark.slow

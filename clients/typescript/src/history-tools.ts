@@ -116,8 +116,8 @@ function functions(hasProfile = false) {
       description:
         "Search all earlier messages and tool results of this conversation, also those that you" +
         " no longer see, and the user's other conversations if you may. Returns" +
-        " the seq and a snippet of the best matches. Old messages leave your view, or remain only" +
-        " as a list of values or quotes. So search before you say that you do not know something.",
+        " the seq and a snippet of the best matches. Search before you say that you do not know" +
+        " something.",
       parameters: schema("query", {
         query: text("Words that the message probably has."),
         limit: integer("1 to 10 results; by default 5."),
@@ -126,9 +126,8 @@ function functions(hasProfile = false) {
     {
       name: READ,
       description:
-        "Read an earlier message or tool result of this conversation as it was written. Where" +
-        " you see [... of message seq 12 omitted ...] or [... seq 12 cleared], call this with" +
-        " seq 12 to get the missing text. A long one comes in parts.",
+        "Read an earlier message or tool result of this conversation as it was written. A long" +
+        " one comes in parts.",
       parameters: schema("seq", {
         seq: integer("Its number, as in #12 or seq 12."),
         offset: integer("Characters to skip; by default 0."),

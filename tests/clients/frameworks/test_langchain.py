@@ -111,7 +111,7 @@ def test_the_model_reads_the_middle_of_a_result_that_was_cut(chat_id: str) -> No
     def answer(messages: list[BaseMessage]) -> AIMessage:
         if not isinstance(last := messages[-1], ToolMessage):
             return calling("track")
-        if seq := re.search(r"message seq (\d+) omitted", last.text):
+        if seq := re.search(r"read_message\(seq=(\d+)\)", last.text):
             return calling("read_message", seq=int(seq[1]), find="parcel")
         return AIMessage("Évora" if "Évora" in last.text else "I do not know.")
 

@@ -20,9 +20,9 @@ from context_windows.messages.outputs import text_and_media
 from context_windows.messages.parts import CALL, RESULT, TEXT, Piece, to_pieces
 from context_windows.messages.shapes import as_text
 from context_windows.preparation.new_messages import check_format, read_message
+from context_windows.preparation.tool_hints import READ, SEARCH
 from context_windows.window.items import timestamp
 
-SEARCH, READ = "search_history", "read_message"
 HISTORY_TOOL_NAMES = (SEARCH, READ)
 """The names of the tools that `HistoryTools` defines and runs."""
 
@@ -36,8 +36,8 @@ _FUNCTIONS: list[dict[str, Any]] = [
         "name": SEARCH,
         "description": "Search all earlier messages and tool results of this conversation, also"
         " those that you no longer see, and the user's other conversations if you may. Returns"
-        " the seq and a snippet of the best matches. Old messages leave your view, or remain only"
-        " as a list of values or quotes. So search before you say that you do not know something.",
+        " the seq and a snippet of the best matches. Search before you say that you do not know"
+        " something.",
         "parameters": {
             "type": "object",
             "properties": {
@@ -50,8 +50,7 @@ _FUNCTIONS: list[dict[str, Any]] = [
     {
         "name": READ,
         "description": "Read an earlier message or tool result of this conversation as it was"
-        " written. Where you see [... of message seq 12 omitted ...] or [... seq 12 cleared], call"
-        " this with seq 12 to get the missing text. A long one comes in parts.",
+        " written. A long one comes in parts.",
         "parameters": {
             "type": "object",
             "properties": {
@@ -64,8 +63,6 @@ _FUNCTIONS: list[dict[str, Any]] = [
         },
     },
 ]
-"""The descriptions also explain the window's markers and its list of evicted values. So that hint
-is sent exactly when the model has the tools, is counted with them, and never changes a window."""
 
 _OWN_RESULT = re.compile(r'(\[?\{"(text|value|output|result|content)":")?\[history: ')
 """Matches the beginning of a result of these tools, which an SDK may have wrapped in an object."""
@@ -135,10 +132,10 @@ class HistoryTools:
         limit = min(max(_number(arguments, "limit", RESULTS), 1), RESULTS_MAX)
         messages = [_read_message(each) for each in given_messages(self._elements)]
         texts = [_text(filter(_is_searched, each.pieces)) for each in messages]
-        lines = [
-            f"#{index + 1} {messages[index].label}: {snippet}"
-            for index, snippet in best_snippets(texts, query, limit)
-        ]
+        # The query repeats the words of the present question, which the model sees anyway.
+        question = max((at for at, each in enumerate(messages) if each.is_question), default=-1)
+        found = sorted(best_snippets(texts, query, limit + 1), key=lambda each: each[0] == question)
+        lines = [f"#{at + 1} {messages[at].label}: {snippet}" for at, snippet in found[:limit]]
         if not lines:
             return "[history: no match] Try other or fewer words."
         return "\n".join([f"[history: best matches first] {READ} gives a whole one.", *lines])
@@ -178,6 +175,8 @@ class _Message(NamedTuple):
     """The message's role for a list of matches, with its date if the caller gave one."""
     pieces: list[Piece]
     """The message's content; empty if the message is hidden."""
+    is_question: bool
+    """Whether it has text from the user."""
 
 
 def _parsed(arguments: object) -> Mapping[str, Any]:
@@ -202,7 +201,9 @@ def _read_message(given: GivenMessage) -> _Message:
     message = read_message(given.json, f"messages[{given.position}]")
     date = f", {timestamp(message.at_ms)[:10]}" if message.at_ms else ""
     stored = {"role": message.role, "parts": message.parts}
-    return _Message(message.role + date, [] if message.hidden else to_pieces(stored))
+    pieces = [] if message.hidden else to_pieces(stored)
+    is_question = message.role == "user" and any(piece.kind == TEXT for piece in pieces)
+    return _Message(message.role + date, pieces, is_question)
 
 
 def _is_searched(piece: Piece) -> bool:

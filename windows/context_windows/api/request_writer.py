@@ -9,6 +9,7 @@ from context_windows import formats
 from context_windows.api.settings import Settings
 from context_windows.compaction.history_replay import Checkpoint
 from context_windows.messages.rewrites import Rewrite
+from context_windows.preparation.tool_hints import with_hints
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item
 
@@ -47,7 +48,7 @@ def write_request(
     origin = settings.request_key(), window.rewrites
     if known is None or known.origin != origin or window.items[: len(known.items)] != known.items:
         known = Finalized(origin, _begin(settings, window.rewrites))
-    new = window.items[len(known.items) :]
+    new = with_hints(window.items[len(known.items) :], settings.preamble.tools)
     step = known.writer.write(_decode(b"[%b]" % b",".join([item.body for item in new])))
     if step is None:  # The new messages change the finalized prefix, so start over.
         return write_request(window, settings, None)

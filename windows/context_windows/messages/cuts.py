@@ -63,6 +63,8 @@ covers at least one byte."""
 
 CUT_TEXT = " omitted ...]"
 """The end of the marker that replaces the removed middle of a truncated part."""
+HINTED_CUT_TEXT = " omitted; read_message(seq="
+"""What a marker has instead, before the message's number, in a request with the history tools."""
 
 _FILE_NOTE = "[... a file omitted ...]"
 

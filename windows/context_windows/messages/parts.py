@@ -114,7 +114,11 @@ DENIED_TEXT = "Tool call execution denied."
 PLACEHOLDER_TEXT = "[old tool result of message seq {} cleared]"
 """The template for the text that replaces a cleared tool result. It includes the message's sequence
 number, so that a model with a history tool can look up the original."""
-_PLACEHOLDER = re.compile(r"\[old tool result of message seq \d+ cleared\]")
+HINTED_PLACEHOLDER_TEXT = "[old result cleared; read_message(seq={})]"
+"""The same in a request with the history tools."""
+_PLACEHOLDER = re.compile(
+    r"\[old (?:tool result of message seq \d+ cleared|result cleared; read_message\(seq=\d+\))\]"
+)
 
 COSTLY_SEQ = 7_390_581_746
 """A worst-case sequence number for counting tokens. Notices such as "[old tool result of message

@@ -39,6 +39,7 @@ from context_windows.messages.parts import (
 from context_windows.models.catalog import Model
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
+from context_windows.preparation.tool_hints import LIST_HINT, has_history_tools
 from context_windows.window.identifiers import count_identifiers
 from context_windows.window.items import (
     MESSAGE_OVERHEAD_TOKENS,
@@ -78,6 +79,8 @@ def preamble_sizes(preamble: Preamble, tokenizer: str) -> Sizes:
     format = deferring_format(tools)
     loaded = tokens.count_tools(tokenizer, definitions(tools, format))
     deferred = tokens.count_tools(tokenizer, definitions(tools)) - loaded if format else 0
+    if has_history_tools(preamble.tools):
+        loaded += tokens.count_text(tokenizer, LIST_HINT) + 1  # It may split the list's last token.
     return Sizes(instruction_tokens, loaded, deferred, format)
 
 

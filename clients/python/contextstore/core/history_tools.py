@@ -28,8 +28,8 @@ _FUNCTIONS: list[dict[str, Any]] = [
         "name": SEARCH,
         "description": "Search all earlier messages and tool results of this conversation, also"
         " those that you no longer see, and the user's other conversations if you may. Returns"
-        " the seq and a snippet of the best matches. Old messages leave your view, or remain only"
-        " as a list of values or quotes. So search before you say that you do not know something.",
+        " the seq and a snippet of the best matches. Search before you say that you do not know"
+        " something.",
         "parameters": {
             "type": "object",
             "properties": {
@@ -42,8 +42,7 @@ _FUNCTIONS: list[dict[str, Any]] = [
     {
         "name": READ,
         "description": "Read an earlier message or tool result of this conversation as it was"
-        " written. Where you see [... of message seq 12 omitted ...] or [... seq 12 cleared], call"
-        " this with seq 12 to get the missing text. A long one comes in parts.",
+        " written. A long one comes in parts.",
         "parameters": {
             "type": "object",
             "properties": {

@@ -44,7 +44,7 @@ OWN = "pydantic_ai"
 """The type of parts, and the member of files, that only this framework knows."""
 HOLE = "$part"
 """The member of a hole in an outline, with the name of the part that fills it."""
-_CUT = re.compile(r" of message seq \d+ omitted \.\.\.]")
+_CUT = re.compile(r" of message seq \d+ omitted \.\.\.]| omitted; read_message\(seq=\d+\)]")
 """The end of the marker in a text that the window has shortened."""
 _NOTE = re.compile(r"\[old (image|audio|video|file) cleared(: .*)?]", re.DOTALL)
 """The text that the window has in place of an old file."""

@@ -41,6 +41,7 @@ from context_node.state.shard.context import Epoch
 from context_windows import formats
 from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_windows.messages.media import PDF_START
+from context_windows.preparation.tool_hints import with_hints
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item
 from context_windows.window.preambles import Preamble
@@ -106,6 +107,7 @@ class Variant(NamedTuple):
 
     def whole(self, metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble) -> bytes:
         """The JSON of a window that no cache keeps."""
+        items = with_hints(items, preamble.tools)
         if self.format == formats.PARTS:
             return render_window(metadata, items, preamble)
         writer = self.begin(metadata, preamble)

@@ -73,6 +73,7 @@ from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_windows.messages.rewrites import Rewrite, is_overtaken
 from context_windows.models.catalog import model_profile
+from context_windows.preparation.tool_hints import with_hints
 from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 from context_windows.window.synthetic_items import MarkerItem
@@ -221,7 +222,7 @@ class WindowReads(Operations):
         found = None if rendered.resume(view.epoch, metadata) else rendered.checkpoint_in(base)
         if found is None or found.position > view.sealed_count:
             return
-        last = view.window.items_from(found.position - 1)[0]
+        (last,) = with_hints(view.window.items_from(found.position - 1)[:1], view.preamble.tools)
         call_ids = await read_call_ids(context, replica.rows(context.ordinal), found.position)
         writer = rendered.variant.begin(metadata, view.preamble).restored(found.writer, call_ids)
         if writer is not None and rendered.restore(found, writer, last.body):
@@ -270,7 +271,7 @@ class WindowReads(Operations):
                 counts_new_items = False
                 continue
             was_begun = rendered.is_begun
-            bodies = [item.body for item in items]
+            bodies = [item.body for item in with_hints(items, view.preamble.tools)]
             if await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
                 counts.hits += was_begun
                 counts.writes_from_nothing += not was_begun

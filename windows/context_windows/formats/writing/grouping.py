@@ -33,7 +33,7 @@ from context_windows.formats.turns import (
     Turn,
     unknown_fields,
 )
-from context_windows.messages.cuts import CUT_TEXT
+from context_windows.messages.cuts import CUT_TEXT, HINTED_CUT_TEXT
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import (
     APPROVAL_REQUEST,
@@ -465,8 +465,8 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
     for position in reversed(range(len(turn.pieces))):
         piece = turn.pieces[position]
         if piece.kind != REASONING:
-            is_before_cut = "shortened" in piece.message and CUT_TEXT in (
-                piece.text or compact(piece.value)
+            is_before_cut = "shortened" in piece.message and any(
+                each in (piece.text or compact(piece.value)) for each in (CUT_TEXT, HINTED_CUT_TEXT)
             )
         elif is_before_cut and piece.signature and piece.signature.provider == "openai":
             omitted.add(
