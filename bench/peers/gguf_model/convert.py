@@ -37,15 +37,45 @@ def as_in_llama(name: str, weights: Any) -> Iterator[tuple[str, Any]]:
         yield name.replace("shared_mlp.output_linear", "mlp.down_proj"), weights
 
 
+def read_json(model: str, name: str) -> Any:
+    return json.loads(Path(hf_hub_download(model, f"{name}.json")).read_text("utf-8"))
+
+
+def add_vocabulary(writer: gguf.GGUFWriter, model: str) -> tuple[list[str], int]:
+    """Add the model's tokenizer. Returns its tokens, and the id of the one that ends an answer."""
+    config, tokenizer = read_json(model, "config"), read_json(model, "tokenizer")
+    ids = tokenizer["model"]["vocab"]
+    kinds = gguf.TokenType
+    added = {
+        token["content"]: kinds.CONTROL if token["special"] else kinds.USER_DEFINED
+        for token in tokenizer["added_tokens"]
+    }
+    words, merges = sorted(ids, key=ids.get), tokenizer["model"]["merges"]
+    writer.add_tokenizer_model("gpt2")
+    writer.add_tokenizer_pre("dbrx" if "granite" in model else "smollm")
+    writer.add_token_list(words)
+    writer.add_token_types([added.get(word, kinds.NORMAL) for word in words])
+    writer.add_token_merges([each if isinstance(each, str) else " ".join(each) for each in merges])
+    writer.add_bos_token_id(config["bos_token_id"])
+    writer.add_eos_token_id(config["eos_token_id"])
+    writer.add_add_bos_token(False)
+    return words, config["eos_token_id"]
+
+
+def save(writer: gguf.GGUFWriter, target: Path) -> None:
+    writer.write_header_to_file(target.with_suffix(".part"))
+    writer.write_kv_data_to_file()
+    writer.write_tensors_to_file()
+    writer.close()
+    target.with_suffix(".part").rename(target)
+
+
 def main() -> None:
     model, target = sys.argv[1], Path(sys.argv[2])
     is_granite = "granite" in model
-    config, tokenizer, settings = (
-        json.loads(Path(hf_hub_download(model, f"{name}.json")).read_text("utf-8"))
-        for name in ("config", "tokenizer", "tokenizer_config")
-    )
+    config, settings = read_json(model, "config"), read_json(model, "tokenizer_config")
     heads = {"q_proj": config["num_attention_heads"], "k_proj": config["num_key_value_heads"]}
-    writer = gguf.GGUFWriter(target.with_suffix(".part"), "granite" if is_granite else "llama")
+    writer = gguf.GGUFWriter(None, "granite" if is_granite else "llama")
     writer.add_block_count(config["num_hidden_layers"])
     writer.add_context_length(config["max_position_embeddings"])
     writer.add_embedding_length(config["hidden_size"])
@@ -60,21 +90,7 @@ def main() -> None:
         writer.add_residual_scale(config["residual_multiplier"])
         writer.add_logit_scale(config["logits_scaling"])
 
-    ids = tokenizer["model"]["vocab"]
-    kinds = gguf.TokenType
-    added = {
-        token["content"]: kinds.CONTROL if token["special"] else kinds.USER_DEFINED
-        for token in tokenizer["added_tokens"]
-    }
-    words, merges = sorted(ids, key=ids.get), tokenizer["model"]["merges"]
-    writer.add_tokenizer_model("gpt2")
-    writer.add_tokenizer_pre("dbrx" if is_granite else "smollm")
-    writer.add_token_list(words)
-    writer.add_token_types([added.get(word, kinds.NORMAL) for word in words])
-    writer.add_token_merges([each if isinstance(each, str) else " ".join(each) for each in merges])
-    writer.add_bos_token_id(config["bos_token_id"])
-    writer.add_eos_token_id(config["eos_token_id"])
-    writer.add_add_bos_token(False)
+    add_vocabulary(writer, model)
     writer.add_chat_template(
         settings.get("chat_template")
         or Path(hf_hub_download(model, "chat_template.jinja")).read_text("utf-8")
@@ -87,11 +103,7 @@ def main() -> None:
             weights = halves.swapaxes(1, 2).reshape(weights.shape)
         stored = weights if weights.ndim == 1 else weights.astype("float16")
         writer.add_tensor(names.get_name(name, try_suffixes=(".weight",)), stored)
-    writer.write_header_to_file()
-    writer.write_kv_data_to_file()
-    writer.write_tensors_to_file()
-    writer.close()
-    target.with_suffix(".part").rename(target)
+    save(writer, target)
 
 
 if __name__ == "__main__":

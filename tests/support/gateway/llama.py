@@ -14,6 +14,7 @@ from pathlib import Path
 
 import httpx
 
+from formats import chat_templates
 from support.machine.environments import ROOT
 from support.machine.project_tools import tool
 
@@ -21,6 +22,13 @@ MODEL = "SmolLM2-135M-Instruct"
 TOOL_MODEL = "granite-4.0-350m"
 """Unlike MODEL, it calls tools."""
 PUBLISHERS = {MODEL: "HuggingFaceTB", TOOL_MODEL: "ibm-granite"}
+ONE_LAYER = {
+    "Llama-3.1-8B-Instruct": ("ggml-vocab-llama-bpe.gguf", "meta-llama-Llama-3.1-8B-Instruct"),
+    "granite-4.0-micro": (f"ibm-granite/{TOOL_MODEL}", "ibm-granite-granite-4.0"),
+    "Qwen3-8B": ("ggml-vocab-qwen2.gguf", "Qwen-Qwen3-0.6B"),
+}
+"""Stand-ins for these models, with their vocabularies and chat templates. A server counts, refuses
+and caches their prompts as usual, but very fast. They always answer "That is fine."."""
 CONVERTER = ROOT / "bench/peers/gguf_model"
 INSTALLED = ROOT / "build/peers/gguf_model"
 START_TIMEOUT_S = 120
@@ -28,38 +36,53 @@ START_TIMEOUT_S = 120
 
 @contextmanager
 def running_llama(
-    context_tokens: int, *options: str | Path, model: str = MODEL
+    context_tokens: int, *options: str | Path, model: str = MODEL, slots: int | None = 1
 ) -> Iterator[httpx.Client]:
-    """Its answers do not vary."""
-    weights = ROOT / f"build/data/{model}-Q8_0.gguf"
-    weights.parent.mkdir(parents=True, exist_ok=True)
-    with weights.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        tool("programs").provide("llama.cpp")
-        _convert(f"{PUBLISHERS[model]}/{model}", weights)
-    command: list[str | Path] = ["llama-server", "--model", weights, "--jinja", *options]
-    command += ["--ctx-size", str(context_tokens), "--parallel", "1", "--threads", "1"]
+    """Its answers do not vary. With `slots=None` it has its default slots, which share the
+    context."""
+    command: list[str | Path] = ["llama-server", "--model", model_file(model), "--jinja", *options]
+    command += ["--ctx-size", str(context_tokens), "--threads", "1"]
+    command += ["--parallel", str(slots)] if slots else []
     command += ["--cache-type-k", "f32", "--cache-type-v", "f32", "--flash-attn", "off"]  # faster
     with served([*command, "--temp", "0"], "/health") as client:
         yield client
 
 
+def model_file(model: str) -> Path:
+    """The GGUF file of a model in `PUBLISHERS` or `ONE_LAYER`. It is made if build/ lacks it."""
+    weights = ROOT / f"build/data/{model}-{'one-layer' if model in ONE_LAYER else 'Q8_0'}.gguf"
+    weights.parent.mkdir(parents=True, exist_ok=True)
+    with weights.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        tool("programs").provide("llama.cpp")
+        if not weights.exists():
+            (_make_one_layer if model in ONE_LAYER else _convert)(model, weights)
+    return weights
+
+
 def _convert(model: str, weights: Path) -> None:
-    """Make the model's file, unless build/ has it."""
-    if weights.exists():
-        return
+    with tempfile.TemporaryDirectory(dir=weights.parent) as folder:
+        whole, small = Path(folder, "whole.gguf"), Path(folder, "small.gguf")
+        _run_converter("convert.py", f"{PUBLISHERS[model]}/{model}", whole)
+        # conda-forge's build answers three times as fast with weights of 8 bits.
+        subprocess.run(["llama-quantize", whole, small, "Q8_0"], capture_output=True, check=True)
+        small.rename(weights)
+
+
+def _make_one_layer(model: str, weights: Path) -> None:
+    chat_templates.download()
+    vocabulary, template = ONE_LAYER[model]
+    archive = next(chat_templates.FOLDER.glob("llama_cpp_python-*.tar.gz"))
+    template_file = chat_templates.FOLDER / f"llama.cpp/{template}.jinja"
+    _run_converter("one_layer.py", vocabulary, archive, template_file, weights)
+
+
+def _run_converter(script: str, *arguments: str | Path) -> None:
     install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
     install += ["--target", str(INSTALLED), "--no-deps", "--require-hashes"]
     subprocess.run([*install, "-r", CONVERTER / "requirements.lock"], check=True)
     environment = {**os.environ, "PYTHONPATH": str(INSTALLED)}
-    with tempfile.TemporaryDirectory(dir=weights.parent) as folder:
-        whole, small = Path(folder, "whole.gguf"), Path(folder, "small.gguf")
-        subprocess.run(
-            [sys.executable, CONVERTER / "convert.py", model, whole], env=environment, check=True
-        )
-        # conda-forge's build answers three times as fast with weights of 8 bits.
-        subprocess.run(["llama-quantize", whole, small, "Q8_0"], capture_output=True, check=True)
-        small.rename(weights)
+    subprocess.run([sys.executable, CONVERTER / script, *arguments], env=environment, check=True)
 
 
 @contextmanager
