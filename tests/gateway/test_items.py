@@ -102,8 +102,22 @@ def test_no_caller_sets_what_only_the_store_has(gateway: Gateway, model: Model, 
         assert not any(message.get(name) for name in ("pinned", "hidden", "open", "usage"))
 
 
+def labelled_as_encrypted(words: str) -> Json:
+    task = told("/root", "/root/a", "Payload:")
+    task["content"].append({"type": "encrypted_content", "encrypted_content": words})
+    return task
+
+
+@pytest.mark.parametrize("store", [True, False])
+def test_plain_text_that_is_labelled_as_encrypted_reaches_the_model(
+    gateway: Gateway, model: Model, store: bool
+):
+    gateway.ask([labelled_as_encrypted("List the files")], store=store)
+    assert model.said() == [("user", "Payload:\n\nList the files")]
+
+
 def test_a_message_that_only_openai_can_read_is_refused(gateway: Gateway, model: Model):
-    sealed = {**told("/root", "/root/a", ""), "content": [{"type": "encrypted_content"}]}
+    sealed = labelled_as_encrypted("gAAAAABpQ2x_c2VhbGVk")
     assert "Only OpenAI" in gateway.post([sealed]).json()["error"]["message"]
     schema = {"properties": {"message": {"type": "string", "encrypted": True}}}
     response = gateway.ask("The weather?", tools=[{**WEATHER, "parameters": schema}], store=False)

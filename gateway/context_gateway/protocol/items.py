@@ -25,6 +25,8 @@ LOADERS = (ADDITIONAL_TOOLS, "tool_search_output")
 """The types of Responses API input items that contain tool definitions, which the model may use in
 addition to the request's `tools`."""
 ROLES = ("user", "assistant", "system", "developer")
+CIPHERTEXT_START = "gAAAA"
+"""The start of every text that OpenAI has encrypted, which is a Fernet token."""
 
 _NEEDED = {
     REFERENCE: "id",
@@ -55,9 +57,20 @@ def _parse_item(item: Any, param: str) -> Json:
         kept = checked_item({**item, "type": kind})
     except InvalidInputError as error:
         raise invalid(f"{param}: {error}", f"{param}.{error.details['field']}") from None
+    if kind == "agent_message" and isinstance(kept.get("content"), list):
+        kept = kept | {"content": [_as_text_if_plain(part) for part in kept["content"]]}
     _check(kept, param)
     # The item's tools are merged into the request's tools. Hide it so that they do not count twice.
     return kept | {"hidden": True} if kind == ADDITIONAL_TOOLS else kept
+
+
+def _as_text_if_plain(part: Any) -> Any:
+    """Codex labels a message to another agent as encrypted, even if the model wrote plain text."""
+    match part:
+        case {"type": "encrypted_content", "encrypted_content": str(text)}:
+            if not text.startswith(CIPHERTEXT_START):
+                return {"type": "input_text", "text": text}
+    return part
 
 
 def _check(item: Json, param: str) -> None:
