@@ -283,6 +283,10 @@ async def test_unknown_paths_cause_404_and_unknown_methods_405() -> None:
             "/v1/%63ontexts",
         ):
             assert (await api.get(path)).error == "route_not_found", path
+        for path in ("/v1/chat/completions", "/v1/responses", "/v1/messages", "/v1/models"):
+            response = await api.call("GET" if path == "/v1/models" else "POST", path)
+            assert response.status == 404
+            assert "contextstore gateway" in response.json["error"]["message"]
         for method, path, allow in (
             ("POST", "/v1/contexts/a", "DELETE, GET, HEAD, PUT"),
             ("DELETE", "/v1/contexts", "GET, HEAD, POST"),

@@ -30,10 +30,12 @@ from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, T
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.responses import (
     ERROR_STATUS,
+    MODEL_PATHS,
     InternalError,
     MethodNotAllowed,
     RouteNotFound,
     error_response,
+    gateway_hint,
 )
 from context_node.http.routing import EVENTS, Route
 from context_node.http.schema.parsing import parse_query
@@ -251,6 +253,8 @@ class Middlewares:
                 return web.Response(body=b": not ready\n\n", headers=headers)
             case ApiError() if ERROR_STATUS.get(error.code, 500) != 500:
                 return error_response(error)
+            case web.HTTPNotFound() if request.path in MODEL_PATHS:
+                return gateway_hint()
             case web.HTTPNotFound():
                 text = "No route has this path; GET /openapi.json lists all routes."
                 return error_response(RouteNotFound(text))

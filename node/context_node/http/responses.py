@@ -13,6 +13,13 @@ from aiohttp import web
 from context_node.state.api import errors
 from context_node.state.api.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
 
+MODEL_PATHS = (
+    *("/v1/chat/completions", "/v1/responses", "/v1/conversations", "/v1/messages"),
+    *("/v1/models", "/v1/completions", "/v1/embeddings"),
+    *("/chat/completions", "/responses", "/models"),  # from a base URL without /v1
+)
+"""The paths that an SDK of OpenAI or Anthropic calls first, if it is given a node's URL."""
+
 
 class Unauthenticated(ApiError):
     """The key is missing, unknown or revoked."""
@@ -115,6 +122,16 @@ def error_response(error: ApiError) -> web.Response:
         headers.append(("Allow", str(error.details.get("allow", ""))))
     body = encode_error(error.code, error.message, error.details)
     return web.Response(status=status, body=body, headers=headers, content_type="application/json")
+
+
+def gateway_hint() -> web.Response:
+    """The 404 for one of `MODEL_PATHS`. It has the format of OpenAI's errors, because some SDKs
+    show only the field `error`."""
+    text = (
+        "This is a node of Context Store, which calls no model. Give the SDK the URL of"
+        " `contextstore gateway`, whose port is 4080 by default."
+    )
+    return web.json_response({"error": {"code": RouteNotFound.code, "message": text}}, status=404)
 
 
 def _retry_after_s(error: ApiError) -> int:
