@@ -147,8 +147,8 @@ def _policy(
     "--memory-mib",
     type=click.IntRange(min=256),
     default=512,
-    help="The memory that the gateway may use, which limits the size and number of requests. A"
-    " container's limit takes the place of the default.",
+    show_default="a container's limit, or a quarter of the machine's memory and at least 512",
+    help="The memory that the gateway may use, which limits the size and number of requests.",
 )
 @click.option("--exit-with-stdin", is_flag=True, hidden=True)
 def gateway(

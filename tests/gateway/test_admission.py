@@ -17,10 +17,12 @@ from context_gateway import admission
 from context_gateway.admission import Admission, briefly, hold, weigh
 from context_gateway.protocol.errors import ApiError
 from context_gateway.routes import calls
+from context_node.base.memory_limit import memory_limit
 from support.fault_runs.largest_run import Row
-from support.gateway.gateways import Gateway, error_of, user
+from support.gateway.gateways import Gateway, error_of, running_gateway, user
+from support.gateway.largest_bodies import MARK, picture
 from support.gateway.largest_run import gateway_rows
-from support.gateway.model_server import Model
+from support.gateway.model_server import Model, running_model
 from support.machine.cgroups import NoCgroup
 
 MEMORY_BYTES, KEY = 32 << 20, "key"
@@ -258,6 +260,18 @@ def test_huge_tools_get_413_in_both_fronts(gateway: Gateway, model: Model) -> No
     tool = {"type": "function", "name": "huge", "description": "x" * (2 << 20)}
     for response in (gateway.post("Hi", tools=[tool]), gateway.chat([user("Hi")], tools=[tool])):
         assert error_of(response) == (413, "request_too_large")
+
+
+@pytest.mark.slow
+def test_27_screenshots_arrive_with_the_default_memory() -> None:
+    if memory_limit(machine_share=0.25) < 1 << 30:
+        pytest.skip("The machine or its container has too little memory.")
+    shots = [{"role": "user", "content": [picture(at, 680_000, is_chat=True)]} for at in range(27)]
+    messages = [each for shot in shots for each in (shot, {"role": "assistant", "content": "Yes"})]
+    body = json.dumps({"model": "chat", "messages": [*messages, user("Next")]}).replace(MARK, "A")
+    with running_model(10_000_000) as model, running_gateway(None, model.url) as gateway:
+        assert gateway.http.post("/chat/completions", content=body).status_code == 200
+    assert json.dumps(model.requests).count("data:image/png") == 27
 
 
 @pytest.mark.slow

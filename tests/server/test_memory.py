@@ -1,6 +1,7 @@
 """Caches follow the memory limit of the process."""
 
 import asyncio
+import os
 import sys
 from pathlib import Path
 
@@ -45,6 +46,14 @@ def test_the_limit_is_the_lowest_of_the_cgroup_and_those_above_it(
 
 def test_a_system_without_cgroups_has_the_default(tmp_path: Path) -> None:
     assert memory_limit(tmp_path) == UNLIMITED_BYTES
+
+
+@pytest.mark.parametrize(("machine_mib", "expected_mib"), [(24_000, 6_000), (999, 512), (300, 300)])
+def test_without_a_limit_a_process_can_ask_for_a_share_of_the_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine_mib: int, expected_mib: int
+) -> None:
+    monkeypatch.setattr(os, "sysconf", {"SC_PHYS_PAGES": machine_mib, "SC_PAGE_SIZE": MIB}.get)
+    assert memory_limit(tmp_path, machine_share=0.25) == expected_mib * MIB
 
 
 @pytest.mark.parametrize("limit", [256 * MIB, 512 * MIB, 8192 * MIB])

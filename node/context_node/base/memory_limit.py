@@ -12,16 +12,20 @@ UNLIMITED_BYTES = 512 * MIB
 share the machine."""
 
 
-def memory_limit(root: Path = Path("/")) -> int:
+def memory_limit(root: Path = Path("/"), *, machine_share: float = 0.0) -> int:
     """The memory that this process may use, in bytes: the lowest limit of its cgroup and the
-    cgroups above it. `root` is the directory with `proc` and `sys`."""
+    cgroups above it. `root` is the directory with `proc` and `sys`.
+
+    Without such a limit, the result is `machine_share` of the machine's memory, but at least
+    `UNLIMITED_BYTES`."""
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     limits = []
     for path in _limit_files(root):
         with suppress(OSError, ValueError):  # no such level, or "max"
             limits.append(int(path.read_text()))
+    assumed = min(machine, max(UNLIMITED_BYTES, int(machine * machine_share)))
     # Version 1 has a huge number for "no limit".
-    return min([each for each in limits if each < machine], default=min(machine, UNLIMITED_BYTES))
+    return min([each for each in limits if each < machine], default=assumed)
 
 
 def _limit_files(root: Path) -> Iterator[Path]:

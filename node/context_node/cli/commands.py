@@ -155,7 +155,8 @@ def main(context: click.Context) -> None:
         from context_node.server.memory import tune_allocator
         from context_node.vocabularies import use_least_memory
 
-        tune_allocator(limit_bytes := memory_limit())
+        # The gateway's memory limits the size of a request. The model may need the rest.
+        tune_allocator(limit_bytes := memory_limit(machine_share=0.25))
         use_least_memory()
         context.default_map = {"gateway": {"memory_mib": max(256, limit_bytes >> 20)}}
 

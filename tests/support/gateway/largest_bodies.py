@@ -45,7 +45,7 @@ def largest_body(kind: str, front: str, model: str, limits: Admission) -> bytes:
         case "emoji-message":
             messages[0] = _said(0, _text(0, limits.body_bytes_max // 4 - 100_000) + "🙂")
         case "pictures":
-            parts = [[_picture(at, size // 8, is_chat=is_chat)] for at in range(8)]
+            parts = [[picture(at, size // 8, is_chat=is_chat)] for at in range(8)]
             messages = [each for part in parts for each in (_said(0, part), messages[1])]
         case "tools":
             count = limits.weight_max.values // 12
@@ -87,7 +87,7 @@ def _words() -> str:
     return " ".join(random.Random(1).choices(words, k=20_000))
 
 
-def _picture(seed: int, size: int, *, is_chat: bool) -> Json:
+def picture(seed: int, size: int, *, is_chat: bool) -> Json:
     head = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR" + struct.pack(">II", 1024, 1024)
     data = b64encode(head + random.Random(seed).randbytes(size * 3 // 4)).decode()
     url = f"data:image/png;base64,{data[:100]}{MARK}{data[101:]}"
