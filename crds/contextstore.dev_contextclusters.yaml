@@ -264,7 +264,7 @@ spec:
                         name: {type: string, minLength: 1, maxLength: 253}
                         key: {type: string, default: key, minLength: 1, maxLength: 253, description: Entry of the Secret with the API key.}
                     replicas: {type: integer, minimum: 0, maximum: 1000, description: "Number of pods. Without it there are 2, until an autoscaler or `kubectl scale` changes the Deployment."}
-                    contextTokens: {type: integer, minimum: 64, maximum: 10000000, description: "Tokens that the model takes, with its answer. Needed for a server that cuts a longer input in silence, such as Ollama."}
+                    contextTokens: {type: integer, minimum: 64, maximum: 10000000, description: "Tokens that the model takes, with its answer. Needed for a server that names no limit and cuts a longer input in silence."}
                     modelFamily: {type: string, minLength: 1, maxLength: 200, description: "The real name of the model, if requests use an alias."}
                     policyRef:
                       description: The ContextPolicy of new chats. Without it they get the cluster's default.

@@ -14,5 +14,6 @@ caller's API key. docs/design/formats.md explains the design.
 - `upstream` calls the model server, `limits` tracks each model's input limits, and `fitting` builds
   windows within those limits.
 - `completions` handles one Chat Completions request, and `response_handler` one Responses request.
-- `routes` serves both APIs over HTTP, within the memory that `admission` grants.
+- `routes` serves both APIs over HTTP, within the memory that `admission` grants. It passes other
+  routes for inference through unchanged.
 """

@@ -163,20 +163,25 @@ class Admission:
 
     @asynccontextmanager
     async def admitted(
-        self, key_id: str, length: int | None, pieces: AsyncIterable[bytes]
+        self,
+        key_id: str,
+        length: int | None,
+        pieces: AsyncIterable[bytes],
+        *,
+        is_decoded: bool = True,
     ) -> AsyncIterator[bytearray]:
         """Read a request body, and reserve memory for processing it from the API key's share.
 
-        `length` is the body's size, or None if unknown. Yields the body, which is cleared on exit.
+        `length` is the body's size, or None if unknown. `is_decoded` says whether the body will be
+        decoded as JSON, which takes more memory. Yields the body, which is cleared on exit.
         Raises `ApiError` if the body is too large or too slow, or if no memory becomes free in
         time.
         """
         body, lease = bytearray(), _Lease(self._working, key_id)
         token = _lease.set(lease)
         try:
-            await self._admit(
-                self.body_bytes_max if length is None else length, pieces, body, lease
-            )
+            length = self.body_bytes_max if length is None else length
+            await self._admit(length, pieces, body, lease, is_decoded)
             yield body
         except ApiError as error:
             # The frames are in a reference cycle, and may hold a lot of memory.
@@ -194,7 +199,12 @@ class Admission:
                 body.clear()
 
     async def _admit(
-        self, length: int, pieces: AsyncIterable[bytes], body: bytearray, lease: _Lease
+        self,
+        length: int,
+        pieces: AsyncIterable[bytes],
+        body: bytearray,
+        lease: _Lease,
+        is_decoded: bool,
     ) -> None:
         if length > self.body_bytes_max:
             raise self._too_large()
@@ -202,7 +212,9 @@ class Admission:
         try:
             await self._read(key_id, length, pieces, body)
             lease.used_bytes = len(body)
-            weight = await in_thread_if_large(lambda: weigh(body, self.weight_max.values))
+            weight = Weight(0, len(body))
+            if is_decoded:
+                weight = await in_thread_if_large(lambda: weigh(body, self.weight_max.values))
             if any(own > most for own, most in zip(weight, self.weight_max, strict=True)):
                 raise self._too_large()
             # Reserve memory for the decoded body, an equally large window, and the window's JSON.

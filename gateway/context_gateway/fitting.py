@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import cast
+from typing import Any, cast
 from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
@@ -22,6 +22,7 @@ from context_windows import (
     FittedWindow,
     StrategyConfig,
     WindowError,
+    count,
     fit,
 )
 from contextstore import Unavailable
@@ -85,6 +86,11 @@ class Fitter:
         settings = {name: (named or {}).get(name) for name in _OF_POLICY} | given
         settings["policy"] = chosen_policy(named)
         return await self._fit(history, settings)
+
+    async def count(self, history: Sequence[Json], **given: Any) -> int:
+        """Return the result of the library's `count` for these arguments. Raises `WindowError`."""
+        own: Json = {"model_family": self._settings.model_family, "cache": self._cache}
+        return await in_thread(partial(count, history, **own, **given))
 
     async def within(
         self, limits: ModelLimits, messages: list[Json], model: str

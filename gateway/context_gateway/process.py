@@ -9,6 +9,7 @@ import signal
 import ssl
 import sys
 import threading
+import warnings
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -111,8 +112,8 @@ def _policy(
 @click.option(
     "--context-tokens",
     type=click.IntRange(min=64),
-    help="The tokens that the model takes, with its answer. Needed for a"
-    " server that cuts a longer input in silence, such as Ollama.",
+    help="The tokens that the model takes, with its answer. Needed for a server that"
+    " names no limit and cuts a longer input in silence.",
 )
 @click.option("--model-family", help="The real name of the model, if requests use an alias.")
 @click.option(
@@ -142,6 +143,14 @@ def _policy(
 @click.option(
     "--allow-open", is_flag=True, help="Serve other machines even without a store with API keys."
 )
+@click.option(
+    "--cors-origins",
+    default="",
+    metavar="LIST",
+    callback=lambda context, option, text: frozenset(text.replace(",", " ").split()),
+    help="Origins whose web pages may call the gateway, separated by commas. * allows any, but only"
+    " with API keys.",
+)
 @click.option("--record-all", is_flag=True, help="Also record responses with store: false.")
 @click.option(
     "--memory-mib",
@@ -162,22 +171,23 @@ def gateway(
 ) -> None:
     """Serve OpenAI's API in front of a model's server, so that chats always fit.
 
-    It serves Chat Completions and Responses. With --url, chats are also stored, and callers use
-    their key of Context Store. The key for the model's server is read from UPSTREAM_API_KEY. Each
-    option can be a variable, such as CONTEXTSTORE_GATEWAY_PORT.
+    It fits Chat Completions and Responses, and passes other routes for inference through. With
+    --url, chats are also stored, and callers use their key of Context Store. The key for the
+    model's server is read from UPSTREAM_API_KEY. Each option can be a variable, such as
+    CONTEXTSTORE_GATEWAY_PORT.
 
     Examples:
 
     \b
         contextstore gateway --upstream http://127.0.0.1:8080
         contextstore gateway --upstream http://127.0.0.1:8080 --url http://127.0.0.1:4000
-        contextstore gateway --upstream http://127.0.0.1:11434 --context-tokens 4096
     """
     # These imports are slow, and `contextstore --help` loads this module.
     import uvloop
     from aiohttp import web
 
     from context_gateway.routes.app import make_app
+    from context_windows import FitWarning
     from contextstore.policies import SIMPLE_STRATEGIES
 
     upstream_api_key = os.environ.get("UPSTREAM_API_KEY", "").strip()
@@ -188,12 +198,15 @@ def gateway(
         )
     if options["record_all"] and not options["url"]:
         raise click.UsageError("--record-all needs a store: add --url.")
+    if "*" in options["cors_origins"] and not options["url"]:
+        raise click.UsageError("--cors-origins '*' needs a store with API keys. Name the origins.")
     options["memory_bytes"] = memory_mib << 20
     if exit_with_stdin:
         options["drain_s"] = 0
     own_tls, store_tls = _own_tls(tls_cert_file, tls_key_file), _store_tls(ca_file)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
     logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # pypdf's warnings quote users' files.
+    warnings.simplefilter("ignore", FitWarning)  # They are advice for the library's own users.
     options["secret"] = _secret(secret_file) if options["url"] else b""
     settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
     sys.setswitchinterval(SWITCH_INTERVAL_S)

@@ -29,6 +29,7 @@ class Settings:
     the `ref` of a stored policy. None if the option is not set."""
     truncation: Truncation
     allow_open: bool
+    cors_origins: frozenset[str]
     record_all: bool
     memory_bytes: int
     drain_s: float

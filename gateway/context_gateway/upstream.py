@@ -6,6 +6,7 @@ import time
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
@@ -14,6 +15,7 @@ from weakref import WeakSet
 import aiohttp
 import msgspec
 
+from context_gateway import ollama
 from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, release_copies
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.answers import first_choice
@@ -31,17 +33,18 @@ ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
 and `MODELS_BYTES_MAX` of its list of models."""
 
 NO_LIMIT = (
-    "The model's server names no limit, so it gets whole chats until it refuses one. Ollama never"
-    " refuses: set --context-tokens or CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS to its context length."
+    "The model's server names no limit, so it gets whole chats until it refuses one. If it cuts"
+    " them instead, set --context-tokens or CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS to its limit."
 )
 
 _HOP_HEADERS = frozenset(
     {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade", "expect", "host"}
     | {"content-length", "content-encoding", "accept-encoding", "date", "server"}
     | {"authorization", "proxy-authorization", "api-key", "x-api-key", "cookie", "set-cookie"}
+    | {"origin", "access-control-allow-origin", "access-control-allow-credentials"}
 )
 """The headers that are not forwarded in either direction, because they apply to a single connection
-(RFC 9110 §7.6.1) or contain credentials."""
+(RFC 9110 §7.6.1), contain credentials, or belong to CORS, which the gateway handles itself."""
 
 _decode_chunk = msgspec.json.Decoder(Json).decode
 
@@ -84,7 +87,11 @@ class Upstream:
         self._metrics = metrics
         self._models: list[Json] = []
         self._passes_keys = settings.passes_keys
-        self._warns_of_no_limit = settings.context_tokens is None
+        self._has_given_limit = settings.context_tokens is not None
+        self._warns_of_no_limit = not self._has_given_limit
+        self._is_ollama: bool | None = None
+        """None while that is unknown."""
+        self._ollama_limits = ollama.OllamaLimits()
         self._listed_s = -CHECK_S
         """The monotonic time at which the list of models was last fetched."""
         self._backlog = asyncio.Lock()
@@ -138,27 +145,43 @@ class Upstream:
             self.problem = None if error.status == 401 else error.message
             self._metrics.upstream_up.set(self.problem is None)
             raise
+        await self._identify(api_key)
         self.problem, self._listed_s = None, time.monotonic()
         self._metrics.upstream_up.set(1)
-        self._warn_of_no_limit()
         return self._models
 
-    def _warn_of_no_limit(self) -> None:
-        """Log a warning, once, if the server lists models but no context length for any of them.
-        This runs after every check, because the server may start later than the gateway."""
-        limits = (listed_limit(self._models, model.get("id", "")) for model in self._models)
-        if self._warns_of_no_limit and self._models and not any(limits):
+    async def _identify(self, api_key: str) -> None:
+        """If the server lists no context length for any model, find out whether it is Ollama, and
+        otherwise log a warning, once. The server may start later than the gateway, or be replaced
+        by another, so it is asked again after it has failed."""
+        has_limit = any(listed_limit(self._models, model.get("id", "")) for model in self._models)
+        if has_limit:
+            self._is_ollama = False
+        elif self._is_ollama is None or self.problem:
+            self._is_ollama = await ollama.is_ollama(partial(self._call, api_key), CHECK_TIMEOUT_S)
+        if self._warns_of_no_limit and self._models and not (has_limit or self._is_ollama):
             self._warns_of_no_limit = False
             logger.warning(NO_LIMIT)
 
     async def limit(self, model: str, api_key: str = "") -> int | None:
-        """Return a model's context length in tokens, including the answer, or None if not
-        listed."""
+        """Return a model's context length in tokens, including the answer, or None if the server
+        does not say. With Ollama, this may wait until the model is loaded."""
         # Fetch the list again: the server may have recovered, or may list its models only for
         # callers with a key.
         if self.problem or (api_key and time.monotonic() > self._listed_s + 2 * CHECK_S):
             await self.check(api_key)
-        return listed_limit(self._models, model)
+        if not self._is_ollama:
+            return listed_limit(self._models, model)
+        if ollama.listed_name(self._models, model) is None:  # It may have just been pulled.
+            await self.check(api_key)
+        name = ollama.listed_name(self._models, model)
+        return await self._ollama_limits.read(name, partial(self._call, api_key)) if name else None
+
+    @property
+    def cuts_silently(self) -> bool:
+        """Whether the server truncates a prompt that is too long, instead of rejecting it. Ollama
+        does, and `--context-tokens` is the option for other such servers."""
+        return self._has_given_limit or bool(self._is_ollama)
 
     @property
     def is_llama_server(self) -> bool:
@@ -219,6 +242,44 @@ class Upstream:
         finally:
             self._metrics.calls.labels(outcome).inc()
 
+    async def forward(
+        self,
+        api_key: str,
+        path: str,
+        query: Mapping[str, str],
+        headers: Mapping[str, str],
+        body: bytearray,
+    ) -> AsyncGenerator[Reply, None]:
+        """Post a caller's request unchanged to the same `path` of the server, and yield the raw
+        response in fragments. Closing the generator cancels the call. Raises `ApiError`."""
+        sent = [*_passed_on(headers), ("Content-Length", str(len(body)))]
+        options = {"params": query, "headers": sent, "data": _in_pieces(body)}
+        outcome = "cancelled"
+        try:
+            with self._translated():
+                async with self._send(
+                    "POST", path.removeprefix("/v1/"), api_key, **options
+                ) as response:
+                    if response.status >= 300:
+                        raise await self._refusal(response)
+                    passed = _passed_on(response.headers)
+                    async for data in self._pieces(response):
+                        yield Reply(response.status, passed, data)
+                    outcome = "ok"
+        except ApiError as error:
+            outcome = _outcome(error)
+            raise
+        finally:
+            self._metrics.calls.labels(outcome).inc()
+
+    async def _call(self, api_key: str, path: str, body: Json | None) -> bytes:
+        """See `ollama.Call`."""
+        with self._translated():
+            async with self._send("POST" if body else "GET", path, api_key, json=body) as response:
+                if response.status != 200:
+                    raise await self._refusal(response)
+                return await _beginning(response, MODELS_BYTES_MAX)
+
     def _post(
         self, api_key: str, prompt: Prompt, headers: list[tuple[str, str]]
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
@@ -237,7 +298,8 @@ class Upstream:
                 *options.get("headers", ()),
                 ("Authorization", f"Bearer {api_key}"),
             ]
-        url = f"{self._url}/{path}"
+        # A path with a leading slash is outside of /v1.
+        url = self._url.removesuffix("/v1") + path if path[0] == "/" else f"{self._url}/{path}"
         # aiohttp's read timeout does not cover a server that never reads the request.
         async with asyncio.timeout(self._timeout_s):
             response = await self._http.request(method, url, allow_redirects=False, **options)
@@ -350,6 +412,13 @@ def _outcome(error: ApiError) -> str:
     if isinstance(error, Overflow):
         return "overflow"
     return "failed" if error.status >= 500 else "refused"
+
+
+async def _in_pieces(body: bytearray) -> AsyncIterator[bytes]:
+    """Yield a request body in fragments, and then release the memory reserved for copies of it."""
+    for start in range(0, len(body), SENT_PIECE_BYTES):
+        yield bytes(body[start : start + SENT_PIECE_BYTES])
+    release_copies()
 
 
 async def _beginning(response: aiohttp.ClientResponse, size_bytes: int) -> bytes:

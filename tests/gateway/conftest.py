@@ -24,6 +24,7 @@ def key_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def keys(key_file: Path) -> dict[str, str]:
     tenants = {name: create_key(key_file, name, prefix=f"{name}:") for name in ("acme", "other")}
     tenants["admin"] = create_key(key_file, "admin", Scope)
+    tenants["reader"] = create_key(key_file, "reader", [Scope.READ])
     return {name: key.plain for name, key in tenants.items()}
 
 

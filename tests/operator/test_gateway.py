@@ -33,6 +33,12 @@ def test_the_pods_get_their_own_secret_and_not_that_of_the_nodes() -> None:
     assert "--secret-file=/etc/contextstore/gateway/secret" in pod["containers"][0]["args"]
 
 
+def test_the_gateway_allows_the_same_origins_as_the_nodes() -> None:
+    pod = deployment(cluster(config={"cors_origins": "https://a, https://b"}))["spec"]["template"]
+    options = gateway_command.make_context("", pod["spec"]["containers"][0]["args"][1:]).params
+    assert options["cors_origins"] == {"https://a", "https://b"}
+
+
 def test_all_pods_get_the_additions_of_the_pod_template() -> None:
     mount = {"name": "extra", "mountPath": "/extra"}
     on_data = {"name": "chown", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}

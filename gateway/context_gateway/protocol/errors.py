@@ -4,6 +4,14 @@ from typing import Any, NamedTuple
 
 Json = dict[str, Any]
 
+_ANTHROPIC_TYPES = {
+    401: "authentication_error",
+    403: "permission_error",
+    404: "not_found_error",
+    413: "request_too_large",
+    429: "rate_limit_error",
+}
+
 
 class Reply(NamedTuple):
     """An HTTP response from the model server. For a stream, `body` is one fragment of the body."""
@@ -36,6 +44,12 @@ class ApiError(Exception):
         kind = "server_error" if self.status >= 500 else "invalid_request_error"
         kind = "rate_limit_error" if self.status == 429 else kind
         return {"type": kind, "code": self.code, "message": self.message, "param": self.param}
+
+    def anthropic_body(self) -> Json:
+        """Return the whole body of the HTTP response, in the format of Anthropic's API."""
+        usual = "api_error" if self.status >= 500 else "invalid_request_error"
+        kind = _ANTHROPIC_TYPES.get(self.status, usual)
+        return {"type": "error", "error": {"type": kind, "message": self.message}}
 
 
 class Overflow(ApiError):

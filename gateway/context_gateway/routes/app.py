@@ -12,13 +12,15 @@ from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from context_gateway.admission import Admission
 from context_gateway.protocol.compression import decompressed
 from context_gateway.protocol.errors import ApiError, needs_store, not_found
-from context_gateway.routes import completions, conversations, responses
+from context_gateway.protocol.passed import MESSAGES, PASSED_ROUTES
+from context_gateway.routes import completions, conversations, passed, responses
 from context_gateway.routes.calls import (
     BODY,
     SERVICES,
     TENANT,
     as_api_error,
-    bearer_key,
+    caller_key,
+    error_body,
     respond,
     written,
 )
@@ -27,8 +29,13 @@ from context_gateway.settings import Settings
 
 ADMISSION = web.AppKey("admission", Admission)
 
-WITHOUT_STORE = ("/v1/chat/completions", "/v1/responses", "/v1/responses/input_tokens")
+WITHOUT_STORE = (
+    *("/v1/chat/completions", "/v1/responses", "/v1/responses/input_tokens"),
+    *PASSED_ROUTES,
+)
 """The API routes that work without a store, in addition to `/v1/models`."""
+MONITORING = ("/health/live", "/health/dependencies", "/metrics")
+"""The only routes that need no API key."""
 
 routes = web.RouteTableDef()
 
@@ -50,12 +57,40 @@ def make_app(settings: Settings) -> web.Application:
         draining.append(asyncio.create_task(drain(app)))
 
     draining: list[asyncio.Task[None]] = []
-    app = web.Application(middlewares=[_answer_errors, _authenticate, _admit])
+    app = web.Application(middlewares=[_answer_preflights, _answer_errors, _authenticate, _admit])
     app[ADMISSION] = Admission(settings.memory_bytes)
     app.cleanup_ctx.append(services)
     app.on_shutdown.append(begin_to_drain)
-    app.add_routes([*completions.routes, *responses.routes, *conversations.routes, *routes])
+    app.on_response_prepare.append(_add_cors_headers)
+    app.add_routes([*completions.routes, *responses.routes, *conversations.routes])
+    app.add_routes([*passed.routes, *routes])
     return app
+
+
+@web.middleware
+async def _answer_preflights(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Answer a browser that asks which requests a page may send. It has no API key yet."""
+    if request.method != "OPTIONS" or "Origin" not in request.headers:
+        return await handler(request)
+    allowed = {
+        "Access-Control-Allow-Methods": "GET, POST, DELETE",
+        # Each SDK adds headers of its own.
+        "Access-Control-Allow-Headers": request.headers.get("Access-Control-Request-Headers", ""),
+        "Access-Control-Max-Age": "600",
+    }
+    return web.Response(status=204, headers=allowed if _has_allowed_origin(request) else None)
+
+
+async def _add_cors_headers(request: web.Request, response: web.StreamResponse) -> None:
+    if _has_allowed_origin(request) and request.path not in MONITORING:
+        response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
+        response.headers["Access-Control-Expose-Headers"] = "*"
+        response.headers.add("Vary", "Origin")
+
+
+def _has_allowed_origin(request: web.Request, *, allows_wildcard: bool = True) -> bool:
+    origin, origins = request.headers.get("Origin"), request.app[SERVICES].settings.cors_origins
+    return origin is not None and (origin in origins or (allows_wildcard and "*" in origins))
 
 
 @web.middleware
@@ -64,32 +99,35 @@ async def _answer_errors(request: web.Request, handler: Handler) -> web.StreamRe
         response = await handler(request)
     except Exception as cause:
         error = as_api_error(cause)
-        response = respond({"error": error.body()}, error.status)
+        response = respond(error_body(request, error), error.status)
         if error.retry_after:
             response.headers["Retry-After"] = error.retry_after
     resource = request.match_info.route.resource
-    if resource is not None and request.path.startswith("/v1/"):
+    if resource is not None and request.path not in MONITORING:
         request.app[SERVICES].metrics.requests.labels(resource.canonical, response.status).inc()
     return response
 
 
 @web.middleware
 async def _authenticate(request: web.Request, handler: Handler) -> web.StreamResponse:
-    if not request.path.startswith("/v1/") or request.match_info.http_exception is not None:
+    if request.path in MONITORING or request.match_info.http_exception is not None:
         return await handler(request)
     services = request.app[SERVICES]
-    # A local store needs no API key, so any web page could otherwise use it through the gateway.
-    if "Origin" in request.headers:
-        raise ApiError(403, "browser_refused", "Call the gateway from your server, not a browser.")
     if services.tenants is not None:
         # Check the key before reading the body, because parsing a large body stalls other callers.
         request[TENANT] = await services.tenants.check(
-            bearer_key(request),
+            caller_key(request),
             needs_store=request.path.startswith(("/v1/responses", "/v1/conversations")),
         )
     elif request.path not in WITHOUT_STORE and not request.path.startswith("/v1/models"):
         raise needs_store()
     is_open = TENANT not in request or not request[TENANT].has_key
+    # Without API keys, any web page that the user visits could otherwise use the gateway.
+    if "Origin" in request.headers and not _has_allowed_origin(
+        request, allows_wildcard=not is_open
+    ):
+        text = "Add the web page's origin to the gateway's --cors-origins. * needs API keys."
+        raise ApiError(403, "browser_refused", text)
     if is_open and not services.settings.allow_open and not _is_local(request):
         text = (
             "The gateway checks no API keys, so it serves only this machine. Give it a store with"
@@ -100,7 +138,7 @@ async def _authenticate(request: web.Request, handler: Handler) -> web.StreamRes
 
 @web.middleware
 async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
-    if not request.path.startswith("/v1/") or request.match_info.http_exception is not None:
+    if request.path in MONITORING or request.match_info.http_exception is not None:
         return await handler(request)
     pieces: AsyncIterable[bytes] = request.content.iter_any()
     length = request.content_length if request.body_exists else 0
@@ -109,7 +147,9 @@ async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
         pieces, length = decompressed(pieces, coding), None
     # Without a store, API keys are not verified, so all callers share one memory quota.
     key_id = request[TENANT].key.id if TENANT in request else ""
-    async with request.app[ADMISSION].admitted(key_id, length, pieces) as request[BODY]:
+    is_decoded = request.path == MESSAGES or request.path not in PASSED_ROUTES
+    admitted = request.app[ADMISSION].admitted(key_id, length, pieces, is_decoded=is_decoded)
+    async with admitted as request[BODY]:
         response = await handler(request)
         with suppress(ConnectionError):  # The caller has disconnected.
             await response.prepare(request)
@@ -137,7 +177,7 @@ async def models(request: web.Request) -> web.Response:
     defaults = {"object": "model", "created": 0, "owned_by": "upstream"}
     found = [
         defaults | model
-        for model in await request.app[SERVICES].upstream.models(bearer_key(request))
+        for model in await request.app[SERVICES].upstream.models(caller_key(request))
     ]
     if (name := request.match_info.get("name")) is None:
         return respond({"object": "list", "data": found})

@@ -2,8 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
 from typing import TypeVar
 
 import msgspec
@@ -14,9 +14,18 @@ from context_gateway.admission import in_thread_if_large
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
-from context_gateway.protocol.errors import ApiError, Json, Overflow, invalid, not_found
+from context_gateway.protocol.errors import (
+    ApiError,
+    Json,
+    Overflow,
+    Reply,
+    invalid,
+    not_found,
+    upstream_failed,
+)
 from context_gateway.protocol.ids import digest_text
 from context_gateway.protocol.items import as_listed
+from context_gateway.protocol.passed import MESSAGES
 from context_gateway.services import Services
 from contextstore.policies import SIMPLE_STRATEGIES
 
@@ -45,10 +54,11 @@ async def parsed(request: web.Request, parse: Callable[[bytearray], Result]) -> 
     return found
 
 
-def bearer_key(request: web.Request) -> str:
-    """Return the API key from the `Authorization` header, or an empty string if there is none."""
+def caller_key(request: web.Request) -> str:
+    """Return the API key from the header `Authorization`, or else from Anthropic's `X-Api-Key`, or
+    else an empty string."""
     scheme, _, key = request.headers.get("Authorization", "").partition(" ")
-    return key if scheme.lower() == "bearer" else ""
+    return key if scheme.lower() == "bearer" else request.headers.get("X-Api-Key", "")
 
 
 def answering(request: web.Request) -> AbstractAsyncContextManager[None]:
@@ -79,6 +89,57 @@ async def write(request: web.Request, response: web.StreamResponse, data: bytes)
     await written(request, response.write(data), len(data))
 
 
+async def relayed(
+    request: web.Request,
+    replies: AsyncGenerator[Reply, None],
+    own_headers: Callable[[], dict[str, str]] = dict,
+) -> web.StreamResponse:
+    """Send the fragments of the model server's response to the caller, and close `replies`.
+    `own_headers` is called once the server has responded. Raises `ApiError`."""
+    async with aclosing(replies):
+        try:
+            first = await anext(replies, None)
+        except ApiError as error:
+            if (reply := error.reply) is None:
+                raise
+            # Forward the model server's error unchanged. Apps recognize these errors, and some
+            # react by summarizing the chat.
+            headers = [*reply.headers, *own_headers().items()]
+            return web.Response(status=reply.status, headers=headers, body=reply.body)
+        if first is None:
+            raise upstream_failed("The model's server sent an empty response. Retry.")
+        # Without this header, nginx would buffer the events of a stream.
+        own = {**own_headers(), "X-Accel-Buffering": "no"}
+        response = web.StreamResponse(status=first.status, headers=[*first.headers, *own.items()])
+        with suppress(ConnectionError):  # The caller has disconnected.
+            await response.prepare(request)
+            await write(request, response, first.body)
+            await _pass_on(request, response, replies)
+        return response
+
+
+async def _pass_on(
+    request: web.Request, response: web.StreamResponse, replies: AsyncIterator[Reply]
+) -> None:
+    try:
+        async for reply in replies:
+            await write(request, response, reply.body)
+    except ApiError as error:
+        if response.content_type == "text/event-stream":
+            # Anthropic's SDKs ignore an event without a name.
+            name = b"event: error\n" if request.path == MESSAGES else b""
+            data = msgspec.json.encode(error_body(request, error))
+            await write(request, response, b"\n\n%bdata: %b\n\n" % (name, data))
+        elif request.transport is not None:
+            # A truncated body must not look like a complete response.
+            request.transport.abort()
+
+
+def error_body(request: web.Request, error: ApiError) -> Json:
+    """Return the body of an error response, in the format of the API that the caller uses."""
+    return error.anthropic_body() if request.path.startswith(MESSAGES) else {"error": error.body()}
+
+
 def respond(body: Json, status: int = 200) -> web.Response:
     return web.Response(
         body=msgspec.json.encode(body), status=status, content_type="application/json"
@@ -103,9 +164,8 @@ def as_api_error(error: Exception) -> ApiError:
         case ApiError():
             return error
         case web.HTTPException():
-            text = (
-                "The gateway serves chat/completions, responses, conversations and models in /v1."
-            )
+            text = "The gateway serves routes for inference, such as POST /v1/chat/completions. For"
+            text += " Ollama's own API, or to manage models, call the model's server directly."
             return ApiError(error.status, "unknown_url", f"{error.reason}. {text}")
         case contextstore.AccessDenied(status=401):
             text = "The API key is missing or unknown. Give the SDK a key of Context Store."

@@ -26,7 +26,7 @@ from context_gateway.routes.calls import (
     answering,
     as_api_error,
     attempt_of,
-    bearer_key,
+    caller_key,
     item_page,
     page_of,
     parsed,
@@ -200,7 +200,7 @@ def _handler(request: web.Request, asked: Request) -> ResponseHandler:
     return ResponseHandler(
         request.app[SERVICES],
         request.get(TENANT),
-        bearer_key(request),
+        caller_key(request),
         asked,
         _names(request, asked),
         attempt_of(request),

@@ -242,6 +242,8 @@ def _start_gateway(upstream: str, settings: Settings) -> None:
     command = ["gateway", "--upstream", upstream, "--url", url, "--exit-with-stdin"]
     if "CONTEXTSTORE_GATEWAY_SECRET_FILE" not in os.environ:
         command += ["--secret-file", os.path.join(settings.data_dir, "gateway.secret")]
+    if settings.cors_origins and "CONTEXTSTORE_GATEWAY_CORS_ORIGINS" not in os.environ:
+        command += ["--cors-origins", ",".join(settings.cors_origins)]
     child = Popen([sys.executable, "-m", "context_node", *command], stdin=PIPE, process_group=0)
 
     def stop_with_it() -> None:

@@ -95,6 +95,7 @@ def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bo
         # The bare name could be that of a strategy.
         "policy": gateway.policy_ref and json.dumps({"ref": gateway.policy_ref.name}),
         "truncation": gateway.truncation,
+        "cors-origins": cluster.spec.config.get("cors_origins"),
         "drain-s": drain_s,
     }
     if is_tls:
