@@ -81,6 +81,7 @@ PROGRAMS = {
     "compose": Program(["docker-compose==5.5.1"], lambda: on_path("docker-compose")),
     "syft": Program(["syft==1.44.0"], lambda: on_path("syft")),
     "llama.cpp": Program(["llama.cpp ==9222 cpu*"], lambda: on_path("llama-server")),
+    "ollama": Program(["ollama ==0.24.0 cpu*"], lambda: on_path("ollama")),
     "actionlint": Program(
         ["actionlint==1.7.12", "shellcheck==0.11.0"], lambda: on_path("actionlint", "shellcheck")
     ),

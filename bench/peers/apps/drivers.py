@@ -32,6 +32,7 @@ TASKS = [f"Question {number}: read the next notes." for number in range(1, 5)]
 LETTERS = [f"Question {number}: which is late?\n{prose(number, 5_200)}" for number in range(1, 21)]
 """Long questions, for apps without tools."""
 NO_TELEMETRY = {
+    "CLINE_NO_AUTO_UPDATE": "1",
     "DO_NOT_TRACK": "1",
     "HF_HUB_OFFLINE": "1",
     "LITELLM_LOCAL_MODEL_COST_MAP": "True",
@@ -138,6 +139,24 @@ def codex(url: str, model: str) -> None:
         for turn, question in enumerate(TASKS):
             words = ["resume", "--last"] if turn else []
             app.run("codex", "exec", "--skip-git-repo-check", *words, question)
+
+
+def cline(url: str, model: str) -> None:
+    """One task, because a run without its screen does not resume a chat."""
+    with home(npm_programs()) as app:
+        program = NPM / "node_modules/cline/bin/cline"
+        provider = ["--provider", "openai-compatible", "--apikey", "any", "--baseurl", url]
+        app.run(program, "auth", *provider, "--modelid", model)
+        app.run(program, "--act", TASKS[0])
+
+
+def claude_code(url: str, model: str) -> None:
+    with home(npm_programs()) as app:
+        variables = {"ANTHROPIC_BASE_URL": url.removesuffix("/v1"), "ANTHROPIC_API_KEY": "any"}
+        variables["CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC"] = "1"
+        words = ["--model", model, "--allowedTools", "Bash(cat:*)", "--print", TASKS[0]]
+        program = NPM / "node_modules/@anthropic-ai/claude-code/cli-wrapper.cjs"
+        app.run("node", program, *words, **variables)
 
 
 def open_webui(

@@ -1,8 +1,9 @@
 """`make bench NAME=gateway ARGS=apps`: real apps talk to a scripted model through the gateway.
 
 Each long session grows to three times the model's limit of 32,768 tokens. The table has a row for
-each session. Then a real model has to call a tool of pi. The exit code is 1 if that fails, or if a
-session misses what `SESSIONS` expects of it. The first run installs over 4 GB into build/.
+each session. Then Claude Code runs with and without the gateway, and a real model has to call a
+tool of pi. The exit code is 1 if one of these fails, or if a session misses what `SESSIONS` expects
+of it. The first run installs over 4 GB into build/.
 """
 
 import argparse
@@ -16,7 +17,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tests"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import contextstore
-from apps import drivers
+from apps import claude_code, drivers
 from support.gateway.app_sessions import (
     GREETING,
     HUGE_HISTORY,
@@ -65,6 +66,12 @@ SESSIONS = [
         tool=("exec_command", lambda number: {"cmd": f"cat notes/{number}.txt"}),
         chats=0,  # It sends `store: false`.
     ),
+    Agent(
+        "cline",
+        drivers.cline,
+        tool=("run_commands", lambda number: {"commands": [f"cat notes/{number}.txt"]}),
+        calls_per_turn=drivers.NOTES,
+    ),
     Session("open-webui", drivers.open_webui, kept=(RULE,)),
     ShortChat("open-webui, clock", partial(four_turns, system="It is {{CURRENT_DATETIME}}.")),
     ShortChat("open-webui, attachment", partial(four_turns, attachment=LIST), kept=(LIST,)),
@@ -75,7 +82,8 @@ SESSIONS = [
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    known = [*dict.fromkeys(session.name.split(",")[0] for session in SESSIONS), "real-model"]
+    known = [*dict.fromkeys(session.name.split(",")[0] for session in SESSIONS)]
+    known += ["claude-code", "real-model"]
     parser.add_argument("apps", nargs="*", help=f"of {', '.join(known)}; by default all")
     wanted = parser.parse_args().apps or known
     if unknown := set(wanted) - set(known):
@@ -91,6 +99,8 @@ def main() -> int:
                 print("| --- " * (1 + len(report.cells)) + "|")
             print(f"| {session.name} | {' | '.join(report.cells.values())} |", flush=True)
             misses += [f"MISS {session.name}: {miss}" for miss in report.misses]
+        if "claude-code" in wanted:
+            misses += claude_code.compare(node.url)
         if "real-model" in wanted:
             call_a_tool_with_a_real_model(node.url)
     print("", *misses, sep="\n")
