@@ -49,7 +49,8 @@ SESSIONS = [
     Agent("smolagents", drivers.smolagents, tool=READ, kept=(TASK,), chats=None),
     Session("aider", drivers.aider, kept=(RULE,)),
     Agent("pi", drivers.pi, tool=READ),
-    Agent("qwen-code", drivers.qwen_code, tool=("run_shell_command", cat)),
+    # After a resume its first question lacks the date, and unequal messages are never one chat.
+    Agent("qwen-code", drivers.qwen_code, tool=("run_shell_command", cat), chats=2),
     Agent("opencode", drivers.opencode, tool=("bash", cat)),
     Agent(
         "opencode, unlisted limit of 131,072",
