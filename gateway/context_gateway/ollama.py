@@ -82,7 +82,7 @@ async def is_ollama(call: Call, timeout_s: float) -> bool | None:
 
 def listed_name(models: list[Json], name: str) -> str | None:
     """Return the id in `/v1/models` that Ollama takes `name` to mean, or None."""
-    short = name.lower().removeprefix("registry.ollama.ai/").removeprefix("library/")
+    short = name.lower().rpartition("library/")[2]  # The list omits the default namespace.
     ids = (str(model.get("id")) for model in models)
     return next((each for each in ids if each.lower() in (short, f"{short}:latest")), None)
 
