@@ -11,8 +11,8 @@ caller's API key. docs/design/formats.md explains the design.
 
 - `protocol` parses requests and builds stream events, without I/O.
 - `chains` finds and stores chats. Its docstring defines the terms used in this package.
-- `upstream` calls the model server, `limits` tracks each model's input limits, and `fitting` builds
-  windows within those limits.
+- `upstream` calls the model server, `limits` tracks each model's input limits, `request_fitter`
+  chooses a budget within them, and `fitting` builds the window.
 - `completions` handles one Chat Completions request, and `response_handler` one Responses request.
 - `routes` serves both APIs over HTTP, within the memory that `admission` grants. It passes other
   routes for inference through unchanged.

@@ -1,10 +1,11 @@
 """Rejects a request if its window lacks something essential, such as the user's last question or an
 attached file. The model's answer would otherwise be misleading."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from context_gateway.protocol.errors import Json, Overflow, invalid
+from context_gateway.protocol.errors import Json, invalid
 from context_gateway.protocol.requests import Request
 from context_windows import FittedWindow, OmissionCode
 from contextstore import Window
@@ -20,11 +21,11 @@ _LOST_FILE: set[OmissionCode] = {
 }
 
 
-def check_window(request: Request, window: AnyWindow, limit: int | None) -> None:
+def check_window(request: Request, window: AnyWindow) -> None:
     """Raise `ApiError` unless the window can be sent to the model as the request intends.
 
-    The window must fit within `limit` tokens, contain the request's last question or tool result,
-    have a result for every tool call, and contain the tools if a tool call is required.
+    The window must contain the request's last question or tool result, have a result for every tool
+    call, and contain the tools if a tool call is required.
     """
     last: Json = request.items[-1] if request.items else {}
     if window.waits_for:
@@ -37,20 +38,31 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if request.tools and not has_tools and request.tool_choice not in ("auto", "none"):
         text = "The chat template of this model has no tools. Choose another, or check the"
         raise invalid(f"{text} gateway's --model-family.", "tool_choice")
-    if window.over_budget and limit and window.used_tokens > limit:
-        raise Overflow("Shorten the instructions, the tools or the last message.", limit)
-    if last.get("role") != "user":
-        return
-    check_files(window)
-    if is_last_message_cut(window):
-        advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
-        raise Overflow(f"{advice} answer.", limit)
+    if last.get("role") == "user":
+        check_files(window)
 
 
 def is_last_message_cut(window: AnyWindow) -> bool:
     """Whether the history's last message was truncated to fit the window."""
     # The library reports this as `shortened`, and the store as `truncated`.
     return any(each["code"] in ("shortened", "truncated") for each in _last_omissions(window))
+
+
+def is_cramped(window: Window) -> bool:
+    """Whether a window from the store is too large, or so full that it has no earlier answer."""
+    is_full = window.body["rewritten_version"] and window.used_tokens > 0.9 * window.token_budget
+    has_answer = any(each["role"] == "assistant" for each in window.messages)
+    return window.over_budget or bool(is_full and not has_answer)
+
+
+def report_headers(window: FittedWindow[Json], *, is_without_images: bool) -> dict[str, str]:
+    """Return the response headers that tell the caller the window's size and what it omitted."""
+    codes = Counter(each["code"] for each in window.omitted)
+    if is_without_images:
+        codes["media_over_limit"] += 1
+    omitted = ", ".join(f"{code}={count}" for code, count in sorted(codes.items()))
+    tokens = {"Contextstore-Window-Tokens": str(window.used_tokens)}
+    return tokens | ({"Contextstore-Omitted": omitted} if omitted else {})
 
 
 def check_files(window: AnyWindow) -> None:

@@ -1,13 +1,12 @@
 """Handles one Chat Completions request: fits its messages, and passes everything else through.
 
-Invariants: the model's input depends only on the request and on the model's limit. The caller
-receives the model server's bytes unchanged, except for usage data that only the gateway asked for.
-A request that the library cannot parse is sent to the model unchanged.
+Invariants: the model's input depends only on the request, the model's limit, and earlier requests
+of the same chat. The caller receives the model server's bytes unchanged, except for usage data that
+only the gateway asked for. A request that the library cannot parse is sent unchanged.
 """
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
@@ -17,16 +16,16 @@ import msgspec
 from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, used_bytes
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import check_files, is_last_message_cut
-from context_gateway.fitting import budget_within, recorded_settings
+from context_gateway.checks import check_files, report_headers
+from context_gateway.fitting import recorded_settings
 from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.bills import UsageFilter, bill_for, estimated_tokens
-from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names
+from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names, max_tokens_of
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
+from context_gateway.request_fitter import Count, RequestFitter
 from context_gateway.services import Services
 from context_gateway.upstream import Prompt
-from context_windows import FittedWindow
 
 
 class Completion:
@@ -50,11 +49,12 @@ class Completion:
         self._services, self._tenant = services, tenant
         self._request, self._headers = request, headers
         self._names = chat_names(request.fields, headers)
-        chat = [self._names, request.settings()]
-        self._caller = Caller(api_key, request.model, chat, request.fields["messages"])
+        self._caller = Caller(api_key, request.model)
         self._adds_usage = request.lacks_usage and not services.upstream.is_llama_server
         self._named: Json | None = None
         self._limits = ModelLimits()
+        self._window_tokens = 0
+        """The size of the last window, or 0 if the request was not fitted."""
         self._tokens = self._left_out_tokens = 0
         """Two token counts for usage reports: `_tokens` is the size of the last prompt, and
         `_left_out_tokens` is the size of the history that was left out of it."""
@@ -97,13 +97,18 @@ class Completion:
                     yield reply
 
     async def _ask(self) -> AsyncGenerator[Reply, None]:
-        services, started_s = self._services, time.monotonic()
-        call = partial(services.upstream.relay, self._caller.api_key, self._headers)
-        if services.settings.truncation == "disabled":
-            return call(self._as_prompt({}))
-        prompt = await self._prompt(limits := await services.limit_tracker.limits(self._caller))
-        services.metrics.window_seconds.observe(time.monotonic() - started_s)
-        return services.limit_tracker.answer(self._caller, limits, prompt, self._prompt, call)
+        services, request, started_s = self._services, self._request, time.monotonic()
+        chat = [self._names, request.settings()]
+        self._caller = caller = await self._caller.in_chat(chat, request.fields["messages"])
+        limits = await services.limit_tracker.limits(caller, max_tokens_of(request.fields))
+        count = partial(services.upstream.count_tokens, caller.api_key, caller.model)
+        limits, prompt = await self._prompt(limits, count)
+        if may_shrink := services.settings.truncation == "auto":
+            services.metrics.window_seconds.observe(time.monotonic() - started_s)
+        call = partial(services.upstream.relay, caller.api_key, self._headers)
+        return services.limit_tracker.answer(
+            caller, limits, prompt, self._prompt, call, may_shrink=may_shrink
+        )
 
     def _as_prompt(self, changes: Json, tokens: int = 0, images: int = 0) -> Prompt:
         """Build the model request from the caller's request, overriding the fields in `changes`."""
@@ -111,27 +116,34 @@ class Completion:
         if self._adds_usage:
             body["stream_options"] = {**(body.get("stream_options") or {}), "include_usage": True}
         prompt = Prompt(body, tokens, images)
+        self._window_tokens = tokens
         self._tokens = tokens or estimated_tokens(prompt.size_bytes)
         return prompt
 
-    async def _prompt(self, limits: ModelLimits) -> Prompt:
+    async def _prompt(
+        self, limits: ModelLimits, count: Count | None = None
+    ) -> tuple[ModelLimits, Prompt]:
+        if self._services.settings.truncation == "disabled":
+            return limits, self._as_prompt({})
         request, fitter, self._limits = self._request, self._services.fitter, limits
         tokens_max = self._services.settings.context_tokens
+        given = {"model": request.model, "instructions": None, "tools": request.tools}
+        request_fitter = RequestFitter(fitter, self._named, request.messages, given)
         try:
-            window = await self._window(budget_within(limits, self._named))
-            if self._lacks_question(window) and limits.utmost:
-                window = await self._window(limits.utmost)
+            limits, window = await request_fitter.fit(limits, count)
+            if request.messages[-1].get("role") == "user":
+                check_files(window)
         except ApiError as error:
             if isinstance(error, Overflow) and tokens_max:
                 raise
             # Send the request unchanged. The model server may understand the format, be able to
             # read the file, or accept more than the budget.
             self.report = {"Contextstore-Not-Fitted": ascii(error.message[:300])[1:-1]}
-            return self._as_prompt({})
-        if self._lacks_question(window):
+            return limits, self._as_prompt({})
+        if request_fitter.lacks_question(window):
             raise Overflow("Shorten the last message.", limits.limit)
         # `--context-tokens` is set for servers that truncate silently, so enforce it here.
-        if tokens_max and window.used_tokens > tokens_max:
+        if tokens_max and limits.is_exceeded_by(window.used_tokens):
             raise Overflow("Shorten the system prompt or the tools.", limits.limit)
         messages, images = await fitter.within(limits, window.messages, request.model)
         ceilings = {
@@ -139,28 +151,16 @@ class Completion:
             for name in CEILINGS
             if type(wanted := request.fields.get(name)) is int
         }
-        self._left_out_tokens = window.left_out_tokens
-        self.report = _report(window, is_without_images=messages is not window.messages)
-        return self._as_prompt({**ceilings, "messages": messages}, window.used_tokens, images)
-
-    async def _window(self, budget: int | None) -> FittedWindow[Json]:
-        request = self._request
-        given = {"model": request.model, "instructions": None, "tools": request.tools}
-        window = await self._services.fitter.fit(
-            request.messages, self._named, budget=budget, **given
-        )
-        if request.messages[-1].get("role") == "user":
-            check_files(window)
-        return window
-
-    def _lacks_question(self, window: FittedWindow[Json]) -> bool:
-        last = self._request.messages[-1]
-        return last.get("role") == "user" and is_last_message_cut(window)
+        self._limits, self._left_out_tokens = limits, window.left_out_tokens
+        self.report = report_headers(window, is_without_images=messages is not window.messages)
+        changes = {**ceilings, "messages": messages}
+        return limits, self._as_prompt(changes, window.used_tokens, images)
 
     def _note(self, answer: Answer) -> None:
         """Add the answer's token usage to the metrics, and save the chat to the store, if there is
         one. For an unfinished answer, the store receives only the usage."""
         request, services = self._request, self._services
+        services.limit_tracker.learn(self._caller, self._limits, self._window_tokens, answer.usage)
         bill = bill_for(answer, request.model, self._tokens, self._left_out_tokens)
         services.metrics.count_tokens(bill)
         if self._tenant is not None and answer.finish_reason is None:
@@ -169,15 +169,6 @@ class Completion:
             settings = recorded_settings(request.model, self._limits, self._named)
             chat = Chat(request.messages, [answer.message()], "openai", bill, self._names, settings)
             services.recorder.record(self._tenant, chat)
-
-
-def _report(window: FittedWindow[Json], *, is_without_images: bool) -> dict[str, str]:
-    codes = Counter(each["code"] for each in window.omitted)
-    if is_without_images:
-        codes["media_over_limit"] += 1
-    omitted = ", ".join(f"{code}={count}" for code, count in sorted(codes.items()))
-    tokens = {"Contextstore-Window-Tokens": str(window.used_tokens)}
-    return tokens | ({"Contextstore-Omitted": omitted} if omitted else {})
 
 
 class _Reader:

@@ -144,7 +144,8 @@ def chosen_policy(named: Json | None) -> Json:
 def budget_within(limits: ModelLimits, named: Json | None) -> int | None:
     """Return the smaller of the model's and the policy's token budgets, or None if neither is
     set."""
-    return min(filter(None, (limits.budget, named and named.get("token_budget"))), default=None)
+    budgets = limits.steady_budget, named and named.get("token_budget")
+    return min(filter(None, budgets), default=None)
 
 
 def recorded_settings(model: str, limits: ModelLimits, named: Json | None) -> Json:

@@ -12,7 +12,7 @@ after the response is stored.
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
@@ -26,7 +26,13 @@ from context_gateway.chains.recognition import remember_turns
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import AnyWindow, check_window
+from context_gateway.checks import (
+    AnyWindow,
+    check_window,
+    is_cramped,
+    is_last_message_cut,
+    report_headers,
+)
 from context_gateway.fitting import BUDGET_MAX, ITEMS_MAX, budget_within, recorded_settings
 from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.bills import Bill, bill_for
@@ -42,15 +48,27 @@ from context_gateway.protocol.items import (
 from context_gateway.protocol.outputs import Output
 from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
+from context_gateway.request_fitter import Count, RequestFitter
 from context_gateway.services import Services
 from context_gateway.upstream import Prompt
 from context_windows import FittedWindow, model_profile
-from contextstore import Conflict, ContextStoreError, Deleted, InvalidRequest, NotFound, TooLarge
+from contextstore import (
+    Conflict,
+    ContextStoreError,
+    Deleted,
+    InvalidRequest,
+    NotFound,
+    TooLarge,
+    Window,
+)
 
 UNANSWERED_RETENTION = "1d"
 """How long the store keeps a new chat that has no response yet (one day), so that a crash of the
 gateway leaves nothing behind for good. Storing the first response removes this expiry."""
 PURGE_TIMEOUT_S = 5.0
+STORE_RATIO_MIN = 0.6
+"""The store corrects its own counts by the model's usage, but not if that is below this fraction of
+its count. Only then does the gateway apply the token ratio to the store's budget."""
 
 
 class ResponseHandler:
@@ -72,9 +90,11 @@ class ResponseHandler:
     ) -> None:
         self.response: Json = {}
         """The API's response object, as of the latest event. It is final when `events` ends."""
+        self.report: dict[str, str] = {}
+        """The response headers that describe the window, unless the store has built it."""
         self._services, self._settings, self._tenant = services, services.settings, tenant
         self._request, self._names = request, names
-        self._caller = Caller(api_key, request.model, [names, request.settings()], request.items)
+        self._caller = Caller(api_key, request.model)
         self._attempt = attempt if request.is_stored else Attempt()
         self._limits = ModelLimits()
         self._named: Json | None = None
@@ -91,7 +111,7 @@ class ResponseHandler:
         place = await find_place(self._tenant, self._request, self._names)
         self._request = await with_loaded_tools(self._request, place)
         await self._learn_model(place)
-        return (await self._fitted(place)).used_tokens
+        return (await self._fitted(place, self._count)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """Generate the response, and yield its stream events in batches as they become available.
@@ -112,7 +132,12 @@ class ResponseHandler:
                 chain_id = self._stored[0].id if self._stored else new_chain()
                 group = Group.of_response(chain_id, place.digest, self._attempt.nonce())
                 output, events = Output(group, request.tools, request.model), self._begin(group)
-                async with aclosing(self._answer(place, prompt)) as answer:
+
+                def discard() -> None:
+                    nonlocal output
+                    output = Output(group, request.tools, request.model)
+
+                async with aclosing(self._answer(place, prompt, discard)) as answer:
                     async for chunks in answer:
                         # The model has started, so report its token usage even if the request
                         # fails.
@@ -121,6 +146,7 @@ class ResponseHandler:
                         yield events + [event for chunk in chunks for event in output.feed(chunk)]
                         events = []
                 events += output.finish()
+                self._learn(output)
                 ended = self._ended(output)
                 await self._commit(output, ended, place, is_new=is_new)
                 self._record(output)
@@ -150,19 +176,40 @@ class ResponseHandler:
         return keyed or await retries.retried_response(*asked, self._request.user)
 
     async def _learn_model(self, place: Place) -> None:
-        if self._request.conversation or self._request.body.previous_response_id:
+        request, caller = self._request, self._caller
+        if request.conversation or request.body.previous_response_id:
             # A chat with a view may be shared by other callers, so its id must not key learned
             # limits.
             own_id = place.chain.id if place.chain and not place.view else random_text()
-            self._caller = self._caller._replace(chat=own_id, history=())
+            self._caller = await caller.in_chat([own_id, request.is_stored])
+        else:
+            self._caller = await caller.in_chat([self._names, request.settings()], request.items)
         if model_profile(self._settings.model_family or self._request.model).rules.tools:
             self._tools = [tool.definition for tool in self._request.tools.values()] or None
-        self._limits = await self._services.limit_tracker.limits(self._caller)
+        tracker = self._services.limit_tracker
+        self._limits = await tracker.limits(self._caller, request.body.max_output_tokens)
         self._named = await self._services.fitter.named_policy(self._tenant)
+
+    def _learn(self, output: Output) -> None:
+        tracker = self._services.limit_tracker
+        tracker.learn(self._caller, self._limits, self._tokens, output.answer.usage)
+
+    async def _count(self, request: Json) -> int:
+        caller = self._caller
+        return await self._services.upstream.count_tokens(caller.api_key, caller.model, request)
+
+    def _request_fitter(self, items: list[Json]) -> RequestFitter:
+        return RequestFitter(self._services.fitter, self._named, items, self._given(), BUDGET_MAX)
+
+    def _given(self) -> Json:
+        """Return the request's window settings, as arguments for the library's `fit`."""
+        own = {"instructions": self._request.body.instructions, "tools": self._tools}
+        return {"model": self._request.model} | {name: own[name] for name in own if own[name]}
 
     def _budget(self, limits: ModelLimits) -> int:
         budget = budget_within(limits, self._named) if self._request.truncation == "auto" else None
-        return min(budget or BUDGET_MAX, BUDGET_MAX)
+        # The store would reject a budget below the tools, but their count may be too high.
+        return min(max(budget or BUDGET_MAX, limits.fixed_tokens + 1), BUDGET_MAX)
 
     def _window_settings(self) -> Json:
         """Return the request's window settings, as keyword arguments for `AsyncStore.context`."""
@@ -171,8 +218,7 @@ class ResponseHandler:
             "model": request.model,
             "instructions": request.body.instructions or None,
             "tools": self._tools,
-            # Ignore the learned token ratio, because the store calibrates its own counts.
-            "budget": self._budget(replace(self._limits, excess=1)),
+            "budget": self._budget(_for_store(self._limits)),
         }
         if self._settings.model_family:
             settings["model_family"] = self._settings.model_family
@@ -182,6 +228,9 @@ class ResponseHandler:
         """Store the request's new input items. Returns True if they went into a newly created chat,
         and False if they extend an existing one."""
         assert self._tenant is not None
+        if place.view is None:
+            fitter = self._request_fitter([] if self._request.names_stored else self._request.items)
+            self._limits = await fitter.with_fixed_tokens(_for_store(self._limits))
         chain, is_new = await writes.writable_chain(self._tenant, place, self._attempt)
         settings = self._window_settings()
         if is_new:
@@ -207,7 +256,7 @@ class ResponseHandler:
             raise Overflow(advice, self._limits.limit)
         return chain is not place.chain
 
-    async def _fitted(self, place: Place) -> FittedWindow[Json]:
+    async def _fitted(self, place: Place, count: Count | None = None) -> FittedWindow[Json]:
         """Build the window in the gateway with the library's `fit`, instead of asking the store.
 
         This is needed if the request is not stored, or if its stored chat may contain other
@@ -223,36 +272,73 @@ class ResponseHandler:
                 raise Overflow(f'More than {ITEMS_MAX} items need truncation "auto".', None)
             items = [item for _, item in earlier.items] + items
             hold(used_bytes())  # Reserve memory for the copies that fitting makes.
-        own = {"instructions": request.body.instructions, "tools": self._tools}
-        given: Json = {name: value for name, value in own.items() if value}
-        given |= {"model": request.model, "budget": self._budget(self._limits)}
-        window = await self._services.fitter.fit(items, self._named, **given)
+        if request.truncation == "disabled":
+            given = self._given() | {"budget": BUDGET_MAX}
+            window = await self._services.fitter.fit(items, self._named, **given)
+        else:
+            self._limits, window = await self._request_fitter(items).fit(self._limits, count)
         self._left_out_tokens = window.left_out_tokens
         return window
 
-    def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
-        call = partial(self._services.upstream.complete, self._caller.api_key)
-        if self._request.truncation == "disabled":
-            return call(prompt)
-        smaller = partial(self._smaller_prompt, place)
+    def _answer(
+        self, place: Place, prompt: Prompt, discard: Callable[[], None]
+    ) -> AsyncGenerator[list[Json], None]:
         return self._services.limit_tracker.answer(
-            self._caller, self._limits, prompt, smaller, call
+            self._caller,
+            self._limits,
+            prompt,
+            partial(self._next_prompt, place),
+            partial(self._services.upstream.complete, self._caller.api_key),
+            may_shrink=self._request.truncation == "auto",
+            # Without a stream, the caller has seen nothing of an answer that breaks off.
+            discard=None if self._request.body.stream else discard,
         )
 
     async def _first_prompt(self, place: Place) -> Prompt:
         if self._stored is None or (window := self._stored[1].window) is None:
-            return await self._prompt(await self._fitted(place))
-        self._stored = self._stored[0], self._stored[1].without_text()
+            return await self._prompt(await self._fitted(place, self._count))
+        chain, opened = self._stored
+        if (own := await self._better_window(place, window)) is not None:
+            self._stored = chain, replace(opened, window=None)
+            return await self._prompt(own)
+        self._stored = chain, opened.without_text()
         return await self._prompt(window)
+
+    async def _better_window(self, place: Place, stored: Window) -> FittedWindow[Json] | None:
+        """Return the library's window if the store's lacks something that may fit after all. The
+        store can neither take room from the answer nor ask the model server for its count."""
+        request, limits = self._request, self._limits
+        if request.truncation == "disabled" or limits.limit is None:
+            return None
+        if is_cramped(stored) or self._has_cut_question(stored):
+            return await self._fitted(place, self._count)
+        may_be_whole = not (request.names_stored or limits.compaction or limits.may_cut)
+        if may_be_whole and stored.body["rewritten_version"] and self._named is None:
+            window = await self._fitted(place, self._count)
+            if self._limits.compaction is None:
+                return window
+            self._limits, self._left_out_tokens = _for_store(self._limits), 0
+        return None
+
+    def _has_cut_question(self, window: AnyWindow) -> bool:
+        items = self._request.items
+        return bool(items) and items[-1].get("role") == "user" and is_last_message_cut(window)
 
     async def _prompt(self, window: AnyWindow) -> Prompt:
         request, limits = self._request, self._limits
-        check_window(request, window, limits.limit)
+        check_window(request, window)
+        if window.over_budget and limits.is_exceeded_by(window.used_tokens):
+            raise Overflow("Shorten the instructions, the tools or the last message.", limits.limit)
+        is_summary = not request.names_stored and self._request_fitter(request.items).is_summary
+        if self._has_cut_question(window) and not is_summary:
+            raise Overflow("Shorten the last message.", limits.limit)
         # `--context-tokens` is set for servers that truncate silently, so enforce it here.
-        if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
+        if self._settings.context_tokens and limits.is_exceeded_by(window.used_tokens):
             raise Overflow('Send less, or use truncation "auto".', limits.limit)
         within = self._services.fitter.within
         messages, images = await within(limits, window.messages, request.model)
+        if isinstance(window, FittedWindow):
+            self.report = report_headers(window, is_without_images=messages is not window.messages)
         arguments = {**window.request, "messages": messages}
         body = {**request.options(has_tools="tools" in arguments), **arguments}
         if (wanted := request.body.max_output_tokens) is not None:
@@ -261,17 +347,20 @@ class ResponseHandler:
         self._tokens = window.used_tokens
         return Prompt(body, window.used_tokens, images)
 
-    async def _smaller_prompt(self, place: Place, limits: ModelLimits) -> Prompt:
-        growth, self._limits = limits.excess / self._limits.excess, limits
-        if self._stored is None or place.view is not None:
-            return await self._prompt(await self._fitted(place))
+    async def _next_prompt(self, place: Place, limits: ModelLimits) -> tuple[ModelLimits, Prompt]:
+        """Build the prompt for a retry."""
+        is_undercounted = limits.token_ratio > max(1, self._limits.token_ratio)
+        self._limits = limits
+        if self._stored is None or self._stored[1].window is None:
+            prompt = await self._prompt(await self._fitted(place))
+            return self._limits, prompt
         (chain, opened), settings = self._stored, self._window_settings()
         read = partial(writes.reread_window, chain, opened.input_seq, settings)
         try:
             window = await read(None)
-            if growth > 1:
+            if is_undercounted:
                 # Report the count twice, because the store uses the median of three reports.
-                counted = {"input_tokens": int(window.used_tokens * limits.excess)}
+                counted = {"input_tokens": int(window.used_tokens * limits.token_ratio)}
                 for _ in range(2):
                     await chain.context.report_usage(counted, window)
                 window = await read(None)
@@ -280,7 +369,7 @@ class ResponseHandler:
         except InvalidRequest:  # The caller then receives the model server's original error.
             raise Overflow("Shorten the instructions or the tools.", limits.limit) from None
         self._stored = chain, replace(opened, window=window).without_text()
-        return await self._prompt(window)
+        return limits, await self._prompt(window)
 
     def _begin(self, group: Group) -> list[Json]:
         self.response = {
@@ -362,6 +451,11 @@ class ResponseHandler:
     def _report(self, bill: Bill) -> None:
         if self._tenant is not None:
             self._services.recorder.report(self._tenant, bill)
+
+
+def _for_store(limits: ModelLimits) -> ModelLimits:
+    """Return the limits for a window that the store builds, and counts in its own way."""
+    return limits if limits.token_ratio < STORE_RATIO_MIN else replace(limits, token_ratio=1.0)
 
 
 async def _purge(chain: Chain) -> None:

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 
+from context_gateway.call_queue import CallQueue
 from context_gateway.chains.recorder import Recorder
 from context_gateway.chains.tenants import Tenants
 from context_gateway.fitting import Fitter
@@ -45,7 +46,8 @@ async def running_services(settings: Settings) -> AsyncIterator[Services]:
         stack.push_async_callback(upstream.close)
         await upstream.check()
         stack.push_async_callback(_end, asyncio.create_task(upstream.keep_checking()))
-        limit_tracker = LimitTracker(upstream, settings.context_tokens)
+        queue = CallQueue(settings.upstream_timeout_s)
+        limit_tracker = LimitTracker(upstream, queue, settings.context_tokens)
         yield Services(
             settings, tenants, store_check, upstream, limit_tracker, fitter, recorder, metrics
         )

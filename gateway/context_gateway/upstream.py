@@ -16,11 +16,25 @@ import aiohttp
 import msgspec
 
 from context_gateway import ollama
-from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, release_copies
+from context_gateway.admission import ANSWER_COPIES, briefly, hold, hold_chunk, release_copies
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.answers import first_choice
-from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply, upstream_failed
-from context_gateway.protocol.refusals import as_overflow, error_text, listed_limit
+from context_gateway.protocol.chat_requests import max_tokens_of
+from context_gateway.protocol.errors import (
+    ApiError,
+    ContextFull,
+    Json,
+    Overflow,
+    Reply,
+    upstream_failed,
+)
+from context_gateway.protocol.refusals import (
+    as_overflow,
+    context_full_at,
+    error_text,
+    is_context_full,
+    listed_limit,
+)
 from context_gateway.settings import Settings
 
 logger = logging.getLogger(__name__)
@@ -61,7 +75,7 @@ class Prompt:
     """
 
     def __init__(self, body: Json, tokens: int = 0, images: int = 0) -> None:
-        self.tokens, self.images = tokens, images
+        self.tokens, self.images, self.max_tokens = tokens, images, max_tokens_of(body)
         self._json = msgspec.json.encode(body)
         self.size_bytes, self.checksum = len(self._json), zlib.crc32(self._json)
         hold(self.size_bytes)
@@ -189,6 +203,31 @@ class Upstream:
         the end of every stream, so the gateway need not ask for them."""
         return any(model.get("owned_by") == "llamacpp" for model in self._models)
 
+    @property
+    def is_strict(self) -> bool:
+        """Whether the model server is known to reject a prompt that is too long."""
+        return any(model.get("owned_by") in ("llamacpp", "vllm") for model in self._models)
+
+    async def count_tokens(self, api_key: str, model: str, request: Json) -> int:
+        """Ask llama-server or vLLM for the number of tokens in the `messages` and `tools` of
+        `request`. Returns 0 if the server does not say."""
+        body = {**request, "model": model}
+        with suppress(ApiError, KeyError), self._translated():
+            if self.is_llama_server:
+                text = (await self._utility("apply-template", api_key, body))["prompt"]
+                body = {"model": model, "content": text, "add_special": True}
+            return bytes((await self._utility("tokenize", api_key, body))["tokens"]).count(b",") + 1
+        return 0
+
+    async def _utility(self, name: str, api_key: str, body: Json) -> dict[str, msgspec.Raw]:
+        """Post to a route outside of /v1, and return the fields of its response undecoded."""
+        data = aiohttp.BytesPayload(msgspec.json.encode(body), content_type="application/json")
+        with briefly():
+            hold(3 * (data.size or 0))
+            async with self._send("POST", f"../{name}", api_key, data=data) as response:
+                found = await _beginning(response, MODELS_BYTES_MAX)
+        return msgspec.json.decode(found, type=dict[str, msgspec.Raw])
+
     async def complete(self, api_key: str, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
         """Call the model, and yield the decoded chunks of its stream in batches as they arrive.
 
@@ -233,6 +272,10 @@ class Upstream:
                         if is_first and (overflow := _overflow_in_stream(data)):
                             overflow.reply = Reply(200, passed, data)
                             raise overflow
+                        if (error_at := context_full_at(data)) is not None:
+                            if error_at and not is_first:
+                                yield Reply(200, passed, data[:error_at])
+                            raise ContextFull
                         is_first = False
                         yield Reply(200, passed, data)
                     outcome = "ok"
@@ -285,6 +328,9 @@ class Upstream:
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         body = aiohttp.AsyncIterablePayload(prompt.pieces(), content_type="application/json")
         headers = [*headers, ("Content-Length", str(prompt.size_bytes))]
+        if self.is_llama_server:
+            # It closes a connection after a stream without notice, which could lose the next call.
+            headers.append(("Connection", "close"))
         return self._send("POST", "chat/completions", api_key, data=body, headers=headers)
 
     @asynccontextmanager
@@ -362,17 +408,14 @@ class Upstream:
         if status in (401, 403):  # Hide the body, which may quote part of the gateway's key.
             text = "The model's server refuses the gateway's key. Give the gateway the right one."
             return upstream_failed(text)
-        if status != 429 and (overflow := as_overflow(body)):
-            return overflow
+        if is_context_full(status, body):
+            return ContextFull()
         text = error_text(body)
         text = text.replace(self._api_key, "[key]") if self._api_key else text
-        message = f"The model's server answered with status {status}: {text[:ERROR_CHARS_MAX]}"
-        if status == 404:
-            message += " Check the name of the model, and the URL of --upstream."
-        if status in (400, 404, 413, 422, 429):
-            code = {404: "model_not_found", 429: "rate_limit_exceeded"}.get(status)
-            return ApiError(status, code or "upstream_refused", message, None, retry_after)
-        return ApiError(503 if status == 503 else 502, "upstream_error", message, None, retry_after)
+        overflow = as_overflow(body) if status != 429 else None
+        error = overflow or _other_error(status, text, retry_after)
+        error.server_text = text
+        return error
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
@@ -405,6 +448,16 @@ def _find_proxy(url: str) -> str | None:
     parts = urlsplit(url)
     is_local = parts.hostname in ("localhost", "127.0.0.1", "::1")
     return None if is_local or proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
+
+
+def _other_error(status: int, text: str, retry_after: str) -> ApiError:
+    message = f"The model's server answered with status {status}: {text[:ERROR_CHARS_MAX]}"
+    if status == 404:
+        message += " Check the name of the model, and the URL of --upstream."
+    if status in (400, 404, 413, 422, 429):
+        code = {404: "model_not_found", 429: "rate_limit_exceeded"}.get(status)
+        return ApiError(status, code or "upstream_refused", message, None, retry_after)
+    return ApiError(503 if status == 503 else 502, "upstream_error", message, None, retry_after)
 
 
 def _outcome(error: ApiError) -> str:

@@ -136,11 +136,11 @@ def test_without_a_limit_the_model_gets_everything(alone: Gateway, plain: Model)
     assert (sent["messages"], sent["max_tokens"]) == (talk(140, 190), 32_000)
 
 
-def test_a_ceiling_reserves_nothing_and_is_lowered_to_what_is_left(gateway: Gateway, model: Model):
+def test_a_high_ceiling_is_lowered_to_what_is_left(gateway: Gateway, model: Model):
     gateway.chat(talk(12, 85), max_completion_tokens=32_000).raise_for_status()
     (sent,) = model.requests
     assert sent["messages"] == talk(12, 85), "more than half of the limit of 4,000"
-    assert 1_000 <= sent["max_completion_tokens"] < 1_500
+    assert 990 <= sent["max_completion_tokens"] < 1_500
 
 
 def test_an_agent_keeps_its_rules_and_its_task_and_the_cache(alone: Gateway, plain: Model):
@@ -156,8 +156,12 @@ def test_an_agent_keeps_its_rules_and_its_task_and_the_cache(alone: Gateway, pla
 
 @pytest.mark.parametrize(
     "refusal",
-    [(400, {"error": "prompt too long; exceeded max context length by 146 tokens"}), (413, "No.")],
-    ids=["known words", "unknown words"],
+    [
+        (400, {"error": "prompt too long; exceeded max context length by 146 tokens"}),
+        (413, "No."),
+        (422, "No."),
+    ],
+    ids=["known words", "unknown words", "status 422"],
 )
 def test_any_refusal_gets_a_second_try_whose_size_is_learned(
     alone: Gateway, plain: Model, refusal: tuple[int, Json]

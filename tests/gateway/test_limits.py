@@ -1,9 +1,13 @@
 """The gateway learns what the model takes, and fits each window to it."""
 
+import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from context_gateway import limits
+from context_gateway.call_queue import CallQueue
 from context_gateway.protocol.refusals import as_overflow, listed_limit
 from support.gateway.gateways import WEATHER, Gateway, error_of, running_gateway
 from support.gateway.model_server import Model, running_model
@@ -97,12 +101,12 @@ def test_a_question_is_never_cut(gateway: Gateway, model: Model, store: bool):
 
 
 @pytest.mark.slow
-def test_a_history_that_is_not_stored_is_refused_only_once(gateway: Gateway, model: Model):
+def test_a_history_that_is_not_stored_is_never_refused(gateway: Gateway, model: Model):
     history = []
     for number in range(60):
         history.append({"role": "user", "content": question(number)})
         history += gateway.ask(history, store=False)["output"]
-    assert model.refusals == 1
+    assert model.refusals == 0
 
 
 def test_tools_take_no_room_from_a_model_that_gets_none(gateway: Gateway, model: Model):
@@ -119,6 +123,31 @@ def test_the_answer_has_room(gateway: Gateway, model: Model):
     assert model.requests[-1]["max_tokens"] >= 1_000
     too_large = gateway.post("Hi", instructions="word " * 5_000)
     assert error_of(too_large) == (400, "context_length_exceeded")
+
+
+def test_neither_a_long_chat_nor_another_key_pushes_out_what_was_learned(
+    monkeypatch: pytest.MonkeyPatch,
+):
+    monkeypatch.setattr(limits, "LEARNED_MAX", 6)
+    server: Any = SimpleNamespace(limit=lambda *_: asyncio.sleep(0, 4_000), is_strict=True)
+    tracker = limits.LimitTracker(server, CallQueue(1), None)
+
+    async def ratio(key: str, chat: int, turns: int) -> float:
+        """Return the ratio with which a request begins. Its answer reveals 0.5."""
+        caller = await limits.Caller(key, "chat").in_chat(chat, [{}] * turns)
+        found = await tracker.limits(caller, None)
+        tracker.learn(caller, found, 1_000, {"prompt_tokens": 500})
+        return found.token_ratio
+
+    async def check() -> None:
+        assert await ratio("a", 0, 1) == 1
+        for number in range(20):
+            await ratio("a", 1, number)
+        for number in range(20):
+            await ratio("b", number, 1)
+        assert [await ratio("a", 0, 2), await ratio("b", 0, 2)] == [0.5, 1]
+
+    asyncio.run(check())
 
 
 @pytest.mark.parametrize(

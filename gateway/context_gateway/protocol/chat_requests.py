@@ -62,6 +62,12 @@ def parse_chat_request(data: bytearray) -> ChatRequest:
     return ChatRequest(fields, model, messages, fields.get("tools") or None)
 
 
+def max_tokens_of(fields: Json) -> int | None:
+    """Return the ceiling that a request sets for its answer, or None."""
+    ceilings = (each for each in map(fields.get, CEILINGS) if type(each) is int and each > 0)
+    return max(ceilings, default=None)
+
+
 def chat_names(fields: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
     """Extract the metadata that identifies a chat from a request's body (`fields`) and headers.
 

@@ -38,6 +38,8 @@ class ApiError(Exception):
         self.reply: Reply | None = None
         """The model server's error response that caused this error, if there is one. Callers of
         Chat Completions receive that response unchanged."""
+        self.server_text = ""
+        """The message of the model server's error, if there is one."""
 
     def body(self) -> Json:
         """Return the JSON object for the `error` field of the HTTP response."""
@@ -62,6 +64,15 @@ class Overflow(ApiError):
         super().__init__(400, "context_length_exceeded", message, "input")
         self.limit = limit
         self.prompt_tokens = prompt_tokens
+
+
+class ContextFull(ApiError):
+    """The model server has aborted a call, because concurrent calls have filled the context that
+    they share. This says nothing about the size of the prompt."""
+
+    def __init__(self) -> None:
+        text = "The model's server has run out of context for concurrent requests. Retry."
+        super().__init__(503, "upstream_error", text, None, "1")
 
 
 def invalid(message: str, param: str | None = None) -> ApiError:

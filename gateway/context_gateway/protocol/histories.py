@@ -1,7 +1,9 @@
-"""Helpers that read one message of a request's history.
+"""Helpers that read the messages of a request's history.
 
 They accept both Chat Completions messages and Responses API items.
 """
+
+from collections.abc import Sequence
 
 from context_gateway.protocol.errors import Json
 
@@ -15,3 +17,13 @@ def text_of(message: Json) -> str:
     if not isinstance(content, list) or message.get("type") == "reasoning":
         return content if isinstance(content, str) else ""
     return "".join([str(part.get("text") or "") for part in content if isinstance(part, dict)])
+
+
+def is_summary_request(history: Sequence[Json], instructions: str | None, tools: object) -> bool:
+    """Whether a request has the shape in which apps ask for a summary of their chat: a system
+    prompt that mentions summarizing, the whole chat as one user message, and no tools."""
+    if tools or not history or history[-1].get("role") != "user":
+        return False
+    system = history[:-1]
+    texts = [instructions or "", *map(text_of, system)] if all(map(is_system, system)) else []
+    return any("summar" in text.lower() for text in texts)

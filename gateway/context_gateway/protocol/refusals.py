@@ -25,10 +25,21 @@ _PROMPT = re.compile(
     r"|(?:resulted in|too long:|request \(|input \(|request contains) ?(\d{1,9}) tokens"
 )
 _IMAGES = re.compile(r"(?:at most|more than|maximum of|up to|only) (\d{1,4}) image", re.IGNORECASE)
+_CEILING = re.compile(
+    r"max_\w{0,12}tokens.{0,60}(?:too (?:large|high)|less than|at most|range|exceed|greater than"
+    r"|should be|[<>])",
+    re.IGNORECASE,
+)
+_CONTEXT_FULL = "Context size has been exceeded"
+_CONTEXT_FULL_EVENT = re.compile(rb'data: \{"error":[^\n]{0,100}%b' % _CONTEXT_FULL.encode())
 _LIMIT_NAMES = ("max_model_len", "max_input_tokens", "context_length", "context_window")
 """The field names under which servers report a model's context length in `/v1/models`:
 `max_model_len` (vLLM, SGLang), `max_input_tokens` (LiteLLM), `context_length` (OpenRouter) and
 `context_window` (Groq)."""
+
+CEILING_MIN, GUESSED_CEILING_MIN = 512, 2_000
+"""The lowest `max_tokens` for a retry: `CEILING_MIN` if the server's error names that number, and
+otherwise `GUESSED_CEILING_MIN`."""
 
 TEXT_CHARS_MAX = 2_000
 """The maximum number of characters read from a model server's error message. Some servers include
@@ -56,6 +67,26 @@ def as_overflow(body: Any) -> Overflow | None:
         _count(fields.get("n_ctx")) or (int(limit[1]) if limit else None),
         _count(fields.get("n_prompt_tokens")) or (int(max(prompt.groups(""))) if prompt else None),
     )
+
+
+def is_context_full(status: int, body: Any) -> bool:
+    """Whether this is llama-server's error for concurrent calls that do not fit together."""
+    return status >= 500 and _CONTEXT_FULL in error_text(body)
+
+
+def context_full_at(data: bytes) -> int | None:
+    """Return the offset at which that error begins in a fragment of a stream, or None."""
+    return found.start() if (found := _CONTEXT_FULL_EVENT.search(data)) else None
+
+
+def ceiling_allowed(text: str, refused: int | None) -> int | None:
+    """Return the `max_tokens` for a retry after the error message `text`, or None if the error does
+    not say that `refused` is too high. It is the next lower number in the text, or else a guess."""
+    if not (refused and _CEILING.search(text)):
+        return None
+    numbers = map(int, re.findall(r"\b\d{3,9}\b", text))
+    guess = refused // 4 if refused // 4 >= GUESSED_CEILING_MIN else None
+    return max((each for each in numbers if CEILING_MIN <= each < refused), default=guess)
 
 
 def images_allowed(text: str) -> int | None:

@@ -53,7 +53,9 @@ async def create(request: web.Request) -> web.StreamResponse:
                 return await _stream(request, handler, batches)
             async for _ in batches:
                 pass
-    return respond(handler.response)
+    response = respond(handler.response)
+    response.headers.update(handler.report)
+    return response
 
 
 async def _stream(
@@ -61,7 +63,7 @@ async def _stream(
 ) -> web.StreamResponse:
     first, stream, numbers = (
         await anext(batches),
-        web.StreamResponse(headers=STREAM_HEADERS),
+        web.StreamResponse(headers=STREAM_HEADERS | handler.report),
         count(),
     )
 

@@ -25,6 +25,7 @@ LAST_TURNS = 5
 """The number of earlier turns that some apps send."""
 MISSED_MAX = 2
 """The number of turns that a caller takes while the store is away."""
+ANSWER = {"role": "assistant", "content": "Fine."}
 SMALL_LIMIT = "This model's maximum context length is 150 tokens."
 
 
@@ -56,6 +57,8 @@ class Callers:
         caller = self._random.choice(able)
         if self._random.random() < 0.1:
             self._provoke_a_limit(gateway, caller)
+        if self._random.random() < 0.1:
+            self._provoke_a_count(gateway, caller)
         if len(caller.history) >= 4 and not caller.missed_turns and self._random.random() < 0.2:
             caller.history[-1] = self._say("assistant", f"Edited {next(self._words)}")
             self.edits += 1
@@ -117,9 +120,19 @@ class Callers:
     def _provoke_a_limit(self, gateway: Gateway, victim: Caller) -> None:
         """Another caller begins alike, and makes the server quote a small limit."""
         self._model.plays.extend([(400, {"error": SMALL_LIMIT}), [text("Cut off")]])
-        long = [user("word " * 100), {"role": "assistant", "content": "Fine."}] * 3
+        long = [user("word " * 100), ANSWER] * 3
         gateway.chat([*victim.history[:2], *long, user("Hi")], stream=True, stop=SMALL_LIMIT)
         self._model.plays.clear()
+
+    def _provoke_a_count(self, gateway: Gateway, victim: Caller) -> None:
+        """Another caller continues the same history with a text that the server counts far higher
+        than the gateway. A request of the victim that fills over half the budget stays whole."""
+        mine = [*victim.history, *[user("a " * 16_000), ANSWER] * 3, user("Hi")]
+        theirs = [*victim.history, user(" " * 9_000 + "a " * 600)]
+        for sent in (theirs, mine):
+            self._model.plays.append([text("Cut off")])  # An unfinished answer is not recorded.
+            gateway.chat(sent, stream=True).raise_for_status()
+        assert self._model.requests[-1]["messages"] == mine
 
     def _say(self, role: str, content: str) -> Json:
         self._said[content] += 1

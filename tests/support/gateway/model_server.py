@@ -3,15 +3,15 @@
     with running_model() as model:
         model.plays.append([text("Hi"), end()])     # The next answer. By default it is `answer`.
 
-Its chunks, its list of models and its refusal have the shapes of llama-server b9222. It counts a
-token for every three characters, which is more than the store does.
+Its chunks, its list of models and its refusal have the shapes of llama-server b9222. By default it
+counts a token for every three characters, which is more than the store does.
 """
 
 import asyncio
 import json
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from os.path import commonprefix
@@ -56,13 +56,22 @@ def answer(request: Json) -> list[Step]:
     return [text("Re: "), text(content[:40]), end()]
 
 
+def prompt_of(request: Json) -> str:
+    return json.dumps([request.get("tools"), request["messages"]])
+
+
 @dataclass
 class Model:
     url: str = ""
     limit: int = 100_000
     lists_limit: bool = True
+    owner: str = ""
+    """The `owned_by` in its list of models. As "vllm", it is asked to count prompts."""
+    count: Callable[[Json], int] = field(default=lambda request: len(prompt_of(request)) // 3)
+    refusal: Callable[[Json], tuple[int, Any] | None] = field(default=lambda request: None)
+    """Returns a status with its body for a request that it refuses, whatever the prompt's size."""
     bills: bool = True
-    """Whether a stream ends with its usage, if the request asks for that."""
+    """Whether an answer has its usage. A stream has it only if the request asks for that."""
     plays: deque[list[Step] | tuple[int, Any]] = field(default_factory=deque)
     """Streams, or a status with its body."""
     requests: list[Json] = field(default_factory=list)
@@ -79,15 +88,22 @@ class Model:
 
     async def models(self, request: web.Request) -> web.Response:
         meta = {"meta": {"n_ctx": self.limit}} if self.lists_limit else {}
-        return web.json_response({"object": "list", "data": [{"id": "chat", **meta}]})
+        listed = {"id": "chat", "owned_by": self.owner, **meta}
+        return web.json_response({"object": "list", "data": [listed]})
+
+    async def tokenize(self, request: web.Request) -> web.Response:
+        return web.json_response({"tokens": [0] * self.count(await request.json())})
 
     async def complete(self, request: web.Request) -> web.StreamResponse:
         assert request.headers["Authorization"] == f"Bearer {KEY}"
         self.requests.append(body := await request.json())
         if self.real_url and answer(body)[-1] == end():
             return await self._forward(body)
-        prompt = json.dumps([body.get("tools"), body["messages"]])
-        if (tokens := len(prompt) // 3) > self.limit and not self.real_url:
+        prompt = prompt_of(body)
+        if refusal := self.refusal(body):
+            self.refusals += 1
+            return web.json_response(refusal[1], status=refusal[0])
+        if (tokens := self.count(body)) > self.limit and not self.real_url:
             self.refusals += 1
             sizes = {"n_prompt_tokens": tokens, "n_ctx": self.limit}
             error = {"code": 400, "message": "too long", "type": "exceed_context_size_error"}
@@ -111,7 +127,7 @@ class Model:
                 "message": joined.message(),
                 "finish_reason": joined.finish_reason,
             }
-            return web.json_response({"choices": [choice], "usage": usage})
+            return web.json_response({"choices": [choice], "usage": usage if self.bills else None})
         stream = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await stream.prepare(request)
         try:
@@ -152,6 +168,7 @@ def running_model(limit: int = 100_000, *, lists_limit: bool = True) -> Iterator
     app.add_routes(
         [web.get("/v1/models", model.models), web.post("/v1/chat/completions", model.complete)]
     )
+    app.add_routes([web.post("/tokenize", model.tokenize)])
     runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
     thread = threading.Thread(target=loop.run_forever)
     thread.start()

@@ -14,6 +14,8 @@ from pathlib import Path
 from subprocess import CalledProcessError
 from typing import Any
 
+import httpx
+
 from formats import validators
 from formats.provider import running
 from formats.validators.processes import Command, Process
@@ -112,9 +114,10 @@ class Harness:
                 **OFFLINE,
             )
             if run.recipe.gateway:
-                # The gateway keeps a quarter of the model's limit free for the answer.
-                limit = "--context-tokens", str(self._size.budget * 4 // 3)
-                gateway = running_gateway(self._store_url, f"{provider.url}/v1", *limit)
+                # The same budget as in the other recipes, whatever the size of the tools.
+                policy = {"strategy": "auto", "token_budget": self._size.budget}
+                httpx.put(f"{self._store_url}/v1/policies/run", json=policy).raise_for_status()
+                gateway = running_gateway(self._store_url, f"{provider.url}/v1", "--policy", "run")
                 environment["OPENAI_BASE_URL"] = stack.enter_context(gateway).url
             (ended,) = app.ask([{**job, "environment": environment}])
         model.measured.refusals += [reasons[0] for _, reasons in provider.refused]

@@ -1,0 +1,162 @@
+"""Chooses the budget for one request's window.
+
+A history that leaves room for its answer is sent whole. Otherwise a chat keeps its budget from one
+compaction to the next, because another budget would move the start of the window, and so invalidate
+the model server's prompt cache.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from itertools import takewhile
+
+from context_gateway.checks import is_last_message_cut
+from context_gateway.fitting import Fitter
+from context_gateway.limits import RATIO_MIN, Compaction, ModelLimits
+from context_gateway.protocol.errors import Json, Overflow
+from context_gateway.protocol.histories import is_summary_request, is_system
+from context_windows import FittedWindow
+
+BUDGET_TOLERANCE = 0.05
+"""A chat's budget is corrected only if it is wrong by more than this fraction, because the whole
+history must then be replayed."""
+SHORT_ANSWER_SHARE, SHORTEST_ANSWER_TOKENS = 0.25, 64
+"""How far the room for the answer gives way: to `SHORT_ANSWER_SHARE` of its usual size for the
+previous turn or the question, and to `SHORTEST_ANSWER_TOKENS` if the question needs even more."""
+
+_SUMMARY_RATIOS: Json = {"trigger_ratio": 1, "target_ratio": 0.95}
+"""No turn follows a request for a summary, so its window needs no room to grow."""
+
+Count = Callable[[Json], Awaitable[int]]
+"""A function that asks the model server for the number of tokens in a request. It returns 0 if the
+server does not say."""
+
+
+class RequestFitter:
+    """Fits one request's `history` within a model's limits.
+
+    `named` is the window policy, and `budget_max` a bound on the budget besides the policy's own.
+    `given` are arguments for the library's `fit`. Methods raise `ApiError`.
+    """
+
+    def __init__(
+        self,
+        fitter: Fitter,
+        named: Json | None,
+        history: Sequence[Json],
+        given: Json,
+        budget_max: int | None = None,
+    ) -> None:
+        self.is_summary = is_summary_request(history, given.get("instructions"), given.get("tools"))
+        """Whether an app asks for a summary of its chat. Only then may the question be cut."""
+        self._fitter, self._named, self._history = fitter, named, history
+        self._system = [*takewhile(is_system, history)]
+        self._given = given | _SUMMARY_RATIOS if self.is_summary else given
+        bounds = budget_max, (named or {}).get("token_budget")
+        self._budget_max: int | None = min(filter(None, bounds), default=None)
+
+    async def with_fixed_tokens(self, limits: ModelLimits) -> ModelLimits:
+        """Return `limits` with the size of the request's system prompt and tools."""
+        settings = (self._named or {}) | self._given
+        has_fixed = self._system or settings.get("instructions") or settings.get("tools")
+        if not (limits.limit and has_fixed):
+            return replace(limits, fixed_tokens=0)
+        fixed = await self._fitter.fit(self._system, self._named, **self._given)
+        return replace(limits, fixed_tokens=fixed.used_tokens)
+
+    async def fit(
+        self, limits: ModelLimits, count: Count | None = None
+    ) -> tuple[ModelLimits, FittedWindow[Json]]:
+        """Return the window, and `limits` with what has become known about the request. With
+        `count`, the model server is asked before a chat first loses a message, or its question."""
+        limits, before = await self.with_fixed_tokens(limits), limits.compaction
+        budget = before.budget if before else limits.steady_budget
+        window = await self._window(limits, budget)
+        if budget is None:
+            return limits, window
+        if before is None and _may_fit_whole(limits, window):
+            whole = await self._window(limits, None)
+            limits = await _recounted(limits, whole, count)
+            if whole.used_tokens <= (limits.budget or 0) and not _removed(whole):
+                return limits, whole
+        elif count and not limits.may_cut and (window.over_budget or self.lacks_question(window)):
+            least = [*self._system, *self._history[len(self._system) :][-1:]]
+            smallest = await self._fitter.fit(least, self._named, **self._given)
+            limits = await _recounted(limits, smallest, count)
+        if _needs_new_budget(limits, budget, window):
+            budget = limits.steady_budget or budget
+            window = await self._window(limits, budget)
+        if limits.is_exceeded_by(limits.fixed_tokens):
+            raise Overflow("Shorten the instructions or the tools.", limits.limit)
+        removed = _removed(window)
+        limits = replace(limits, compaction=Compaction(budget, removed) if removed else None)
+        return limits, await self._with_last_turns(limits, window)
+
+    def lacks_question(self, window: FittedWindow[Json]) -> bool:
+        """Whether the history ends with a question that must be whole, but is not."""
+        return self._ends_with_question() and is_last_message_cut(window) and not self.is_summary
+
+    async def _with_last_turns(
+        self, limits: ModelLimits, window: FittedWindow[Json]
+    ) -> FittedWindow[Json]:
+        """Return `window`, or a larger one at the answer's expense if that restores the question or
+        the previous turn."""
+        short = int(limits.reserve * SHORT_ANSWER_SHARE)
+        if self.lacks_question(window):
+            # A whole question matters more than the policy's budget.
+            for answer_tokens in (short, min(short, SHORTEST_ANSWER_TOKENS)):
+                window = await self._fit(limits, limits.budget_leaving(answer_tokens))
+                if not self.lacks_question(window):
+                    break
+        elif self._lacks_previous_answer(window):
+            larger = await self._window(limits, limits.budget_leaving(short))
+            if not (self._lacks_previous_answer(larger) or self.lacks_question(larger)):
+                return larger
+        return window
+
+    def _ends_with_question(self) -> bool:
+        return bool(self._history) and self._history[-1].get("role") == "user"
+
+    def _lacks_previous_answer(self, window: FittedWindow[Json]) -> bool:
+        if not self._ends_with_question():
+            return False
+        earlier = reversed(range(len(self._history)))
+        index = next((at for at in earlier if self._history[at].get("role") == "assistant"), -1)
+        return any(each["index"] == index and each["code"] == "evicted" for each in window.omitted)
+
+    async def _window(self, limits: ModelLimits, budget: int | None) -> FittedWindow[Json]:
+        return await self._fit(limits, min(filter(None, (budget, self._budget_max)), default=None))
+
+    async def _fit(self, limits: ModelLimits, budget: int | None) -> FittedWindow[Json]:
+        # The library would reject a budget below the tools, but their count may be too high.
+        budget = budget and max(budget, limits.fixed_tokens + 1)
+        return await self._fitter.fit(self._history, self._named, budget=budget, **self._given)
+
+
+async def _recounted(
+    limits: ModelLimits, window: FittedWindow[Json], count: Count | None
+) -> ModelLimits:
+    """Return `limits` with the server's own count of `window`, if that may let the window fit."""
+    is_in_doubt = (limits.budget or 0) < window.used_tokens <= (limits.limit or 0) / RATIO_MIN
+    if count is None or limits.may_cut or not is_in_doubt:
+        return limits
+    return limits.with_count(window.used_tokens, await count(window.request))
+
+
+def _removed(window: FittedWindow[Json]) -> int:
+    return sum(each["code"] in ("evicted", "shortened", "cleared") for each in window.omitted)
+
+
+def _may_fit_whole(limits: ModelLimits, window: FittedWindow[Json]) -> bool:
+    """Whether the history is too long for `window`, but may fit by the model's own count."""
+    tokens = window.used_tokens + window.left_out_tokens
+    ratio_min = limits.token_ratio if limits.may_cut else RATIO_MIN
+    is_too_long = window.over_budget or _removed(window) > 0
+    return is_too_long and tokens * ratio_min <= (limits.limit or 0)
+
+
+def _needs_new_budget(limits: ModelLimits, budget: int, window: FittedWindow[Json]) -> bool:
+    """Whether `window`, which was built with `budget`, must be built again for `limits`."""
+    allowed, before = limits.budget or budget, limits.compaction
+    has_moved = before is None or before.removed != _removed(window)
+    is_inexact = abs(budget / allowed - 1) > BUDGET_TOLERANCE
+    return window.used_tokens > allowed or (has_moved and is_inexact)
