@@ -13,8 +13,8 @@ from context_node.cluster.replication.maintenance.context_cache import context_b
 from context_node.state.apply import rewrites
 from context_node.state.shard.commands import Compare
 from context_node.state.shard.context import LONG_BYTES, LONG_ITEMS
-from context_node.state.window import stored_items
 from context_node.storage.databases import prepared_rows
+from context_windows.window import extents
 from support.api.service_calls import append
 from support.machine.waiting import until
 from support.nodes.in_process import BY_HAND, served
@@ -42,7 +42,7 @@ STEP = {"message": {"role": "user", "content": "word " * 30_000}}
 async def test_s1_no_turn_of_the_event_loop_restores_a_long_window(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, path: str, body: Any
 ) -> None:
-    turn, by_turn, live_item = 0, Counter[int | None](), stored_items.live_item
+    turn, by_turn, live_item = 0, Counter[int | None](), extents.live_item
 
     def counted(*arguments: Any) -> Any:
         by_turn[turn if threading.current_thread() is threading.main_thread() else None] += 1
@@ -54,7 +54,7 @@ async def test_s1_no_turn_of_the_event_loop_restores_a_long_window(
             await append(one.node.service, "chat", *["Hello."] * 500)
         await one.node.flush_all()
         one.node.forget_all()
-        monkeypatch.setattr(stored_items, "live_item", counted)
+        monkeypatch.setattr(extents, "live_item", counted)
 
         request = asyncio.create_task(one.ask(method, f"/contexts/chat{path}", body))
         while not request.done():

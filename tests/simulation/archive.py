@@ -17,8 +17,8 @@ from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.archive.rows import ArchivedContext, ArchivedMessage, message_data
 from context_node.state.shard.commands import NoteArchived, StoredMessage
 from context_node.state.shard.shard_state import ShardState
-from context_node.state.window.stored_items import held_ranges
 from context_node.storage.databases.audit import NumberedEvent
+from context_windows.window.extents import held_ranges
 from simulation.loop import Process, SimulatedLoop
 from simulation.validator import Validator
 

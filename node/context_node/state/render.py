@@ -11,10 +11,9 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.state.api.views import Segment, WindowMetadata
-from context_node.state.window.stored_items import held_ranges
 from context_windows.compaction.plan import Plan, needs_compaction, over_budget_reason
 from context_windows.messages.parts import encode_json
-from context_windows.window.extents import Extent, Summary, to_extents
+from context_windows.window.extents import Extent, Summary, held_ranges, to_extents
 from context_windows.window.items import Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.window import Window

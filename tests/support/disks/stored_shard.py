@@ -53,10 +53,10 @@ from context_node.state.shard.policies import (
 from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
 from context_node.state.shard.shard_state import Event
 from context_node.state.window.fitting import fit
-from context_node.state.window.stored_items import held_ranges, info_decoder
+from context_node.state.window.stored_items import info_decoder
 from context_node.storage.databases.packing import unpack
 from context_windows.compaction.explanations import Explanation
-from context_windows.window.extents import Extent
+from context_windows.window.extents import Extent, held_ranges
 from support.contexts.window_messages import (
     RULES,
     Message,

@@ -2,22 +2,28 @@
 
 A run of unchanged messages is stored as a range of sequence numbers, so a long window takes few
 bytes. Every other item is stored as an extent of its own.
+
+Invariant: `restore_items(to_extents(items), messages)` gives equal items.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
 from context_windows.messages.parts import PartInfo
-from context_windows.window.items import Item, MessageItem
+from context_windows.window.items import Info, Item, MessageItem, edited, live_item
 from context_windows.window.list_entries import ListEntry
-from context_windows.window.ranges import Range
+from context_windows.window.ranges import Range, merged
 from context_windows.window.synthetic_items import (
     ListItem,
     MarkerItem,
     RecalledItem,
     Sources,
     SummaryItem,
+    list_item,
+    marker_item,
+    stored_block,
+    stored_summary,
 )
 
 
@@ -120,6 +126,9 @@ WithBody = Summary | Recalled
 """The records of a stored window that need their own copy of their text, because that text is not
 in the conversation's history: summaries and search results."""
 
+BodyWithInfo = tuple[bytes, Info]
+"""(body as JSON, decoded info) of a message of the history."""
+
 
 def to_extents(items: Iterable[Item]) -> list[Extent]:
     """Convert a window's items to their compact stored form."""
@@ -144,6 +153,54 @@ def add_extents(extents: list[Extent], items: Iterable[Item]) -> None:
         else:
             last = _to_extent(item)
         extents.append(last)
+
+
+def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
+    """The items of these extents. `messages` holds the messages that the extents name."""
+    items: list[Item] = []
+    for extent in extents:
+        match extent:
+            case Unchanged(first, last):
+                items += [live_item(seq, *messages[seq]) for seq in range(first, last + 1)]
+            case Edited(seq) if not messages[seq][1].parts:
+                # The message was erased after the extents were read.
+                items.append(live_item(seq, *messages[seq]))
+            case Edited(seq, pinned, skipped, cleared, counts, cuts, cut_tokens):
+                items.append(
+                    edited(
+                        live_item(seq, *messages[seq]),
+                        skipped=skipped,
+                        cleared=cleared,
+                        cuts=cuts,
+                        counts=counts,
+                        cut_tokens=cut_tokens,
+                        stripped=extent.stripped,
+                        bare_tokens=extent.bare_tokens,
+                        pinned=pinned,
+                    )
+                )
+            case Summary(first, last, body, role, tokens, parts, origin):
+                assert body is not None, "`whole_extents` adds it"
+                items.append(stored_summary((first, last), body, role, tokens, parts, origin))
+            case Listed(entries):
+                items.append(list_item(entries))
+            case Marker(seq, call_id):
+                items.append(marker_item(seq, call_id))
+            case Recalled(seq, body, tokens, quoted, origin, sources):
+                assert body is not None, "`whole_extents` adds it"
+                items.append(stored_block(seq, body, tokens, quoted, origin, sources))
+    return items
+
+
+def held_ranges(extents: Iterable[Extent]) -> list[Range]:
+    """The messages of the history in these extents, as ascending ranges."""
+    held: list[Range] = []
+    for extent in extents:
+        if isinstance(extent, Unchanged):
+            held.append((extent.first, extent.last))
+        elif isinstance(extent, Edited):
+            held.append((extent.seq, extent.seq))
+    return merged(held)
 
 
 def _to_extent(item: Item) -> Extent:

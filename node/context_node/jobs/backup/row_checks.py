@@ -29,8 +29,9 @@ from context_node.state.shard.context import (
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
 from context_node.state.shard.past_windows import read_rewrite
 from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
-from context_node.state.window.stored_items import BodyWithInfo, info_decoder, restore_items
+from context_node.state.window.stored_items import info_decoder
 from context_windows.window.extents import (
+    BodyWithInfo,
     Edited,
     Extent,
     Listed,
@@ -39,6 +40,7 @@ from context_windows.window.extents import (
     Summary,
     Unchanged,
     WithBody,
+    restore_items,
 )
 from context_windows.window.items import Item, message_items
 from context_windows.window.preambles import NO_PREAMBLE, Preamble

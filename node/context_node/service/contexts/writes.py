@@ -76,8 +76,8 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
-from context_node.state.window.stored_items import held_ranges
 from context_windows.messages.parts import encode_json
+from context_windows.window.extents import held_ranges
 from context_windows.window.ranges import merged
 
 GENERATED_ID_BYTES = 30

@@ -43,9 +43,9 @@ from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import recall_for
 from context_node.state.window.recalled_blocks import OPENING, PROFILE_OPENING, Place, Quote
-from context_node.state.window.stored_items import held_ranges, shared_blocks
+from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
-from context_windows.window.extents import Listed, Recalled
+from context_windows.window.extents import Listed, Recalled, held_ranges
 from context_windows.window.list_entries import list_tokens
 from context_windows.window.ranges import merged
 

@@ -51,12 +51,12 @@ from context_node.state.shard.loads import (
     RowBatch,
 )
 from context_node.state.shard.message_ids import is_id_digest
-from context_node.state.window.stored_items import BodyWithInfo, info_decoder
+from context_node.state.window.stored_items import info_decoder
 from context_node.storage.databases.packing import unpack, unpacked_bytes
 from context_node.storage.databases.rows import decode_result
 from context_node.storage.databases.state_store import NAME_BYTES, name_hash
 from context_windows import tokens
-from context_windows.window.extents import Edited, Unchanged
+from context_windows.window.extents import BodyWithInfo, Edited, Unchanged
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range
 

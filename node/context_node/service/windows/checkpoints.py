@@ -14,9 +14,9 @@ import msgspec
 
 from context_node.admission.scheduler import next_slice
 from context_node.state.shard.context import STEP_ITEMS, Context, Rows
-from context_node.state.window.stored_items import extents_between, held_ranges, info_decoder
+from context_node.state.window.stored_items import extents_between, info_decoder
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, PartInfo
-from context_windows.window.extents import Summary
+from context_windows.window.extents import Summary, held_ranges
 
 SEPARATOR = "."
 """Between the prefixes in a base and its checkpoint."""

@@ -40,16 +40,11 @@ from context_node.state.shard.context import (
 )
 from context_node.state.window.fitting import Fitting
 from context_node.state.window.limits import limits_of
-from context_node.state.window.stored_items import (
-    held_ranges,
-    info_encoder,
-    recent_info,
-    restore_items,
-)
+from context_node.state.window.stored_items import info_encoder, recent_info
 from context_windows.compaction.explanations import first_change
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_windows.messages.parts import RESULT
-from context_windows.window.extents import Extent, to_extents
+from context_windows.window.extents import Extent, held_ranges, restore_items, to_extents
 from context_windows.window.items import Item, MessageItem, edited
 from context_windows.window.preambles import Preamble
 from context_windows.window.ranges import Range, merged, without

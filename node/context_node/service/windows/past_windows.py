@@ -40,12 +40,7 @@ from context_node.state.shard.past_windows import (
 )
 from context_node.state.shard.shard_state import not_found
 from context_node.state.window.limits import Limits
-from context_node.state.window.stored_items import (
-    held_ranges,
-    info_decoder,
-    recent_info,
-    restore_items,
-)
+from context_node.state.window.stored_items import info_decoder, recent_info
 from context_node.state.window.tombstones import (
     mark_erased_results,
     with_returned,
@@ -57,7 +52,15 @@ from context_node.state.window.tombstones import (
 from context_windows.compaction.explanations import first_change
 from context_windows.compaction.plan import Plan, share
 from context_windows.messages.rewrites import Rewrite
-from context_windows.window.extents import Edited, Extent, Summary, Unchanged, to_extents
+from context_windows.window.extents import (
+    Edited,
+    Extent,
+    Summary,
+    Unchanged,
+    held_ranges,
+    restore_items,
+    to_extents,
+)
 from context_windows.window.items import live_item
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem

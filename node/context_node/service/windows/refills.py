@@ -17,9 +17,9 @@ from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.past_windows import RewriteRecord
 from context_node.state.window.limits import Limits
-from context_node.state.window.stored_items import held_ranges, stored_tokens
+from context_node.state.window.stored_items import stored_tokens
 from context_windows.compaction.plan import Plan
-from context_windows.window.extents import Extent, Listed, Summary
+from context_windows.window.extents import Extent, Listed, Summary, held_ranges
 from context_windows.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000

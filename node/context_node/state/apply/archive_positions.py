@@ -11,7 +11,7 @@ from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.commands import NoteArchived, StoredMessage, UseArchive
 from context_node.state.shard.context import ArchivePosition, Context, rowid
 from context_node.state.shard.shard_state import ShardState
-from context_node.state.window.stored_items import held_ranges
+from context_windows.window.extents import held_ranges
 from context_windows.window.items import MessageItem
 from context_windows.window.ranges import without
 

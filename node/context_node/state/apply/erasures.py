@@ -35,7 +35,7 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
-from context_node.state.window.stored_items import held_ranges, info_decoder, restore_items
+from context_node.state.window.stored_items import info_decoder
 from context_node.state.window.tombstones import with_returned, without_messages
 from context_windows.compaction.list_builder import without_lists
 from context_windows.compaction.plan import Plan, compact
@@ -47,6 +47,8 @@ from context_windows.window.extents import (
     Marker,
     Summary,
     Unchanged,
+    held_ranges,
+    restore_items,
     to_extents,
 )
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem

@@ -36,7 +36,7 @@ from context_node.state.shard.shard_state import (
 from context_node.state.window.fitting import fit
 from context_node.state.window.recalled_blocks import is_copy_of_block, without_stale_blocks
 from context_node.state.window.spans import Spans
-from context_node.state.window.stored_items import held_ranges, info_decoder
+from context_node.state.window.stored_items import info_decoder
 from context_node.state.window.tombstones import (
     mark_erased_results,
     position_after,
@@ -46,7 +46,7 @@ from context_windows.compaction.list_builder import without_lists
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import without_blocks
-from context_windows.window.extents import to_extents
+from context_windows.window.extents import held_ranges, to_extents
 from context_windows.window.items import (
     SYSTEM_ROLES,
     Item,

@@ -27,14 +27,16 @@ from context_node.state.shard.shard_state import (
     compaction_event,
 )
 from context_node.state.window.recalled_blocks import with_shared_blocks
-from context_node.state.window.stored_items import (
+from context_node.state.window.stored_items import recent_info
+from context_windows.compaction.plan import Outcome, compact
+from context_windows.window.extents import (
     BodyWithInfo,
+    Edited,
+    Extent,
+    Summary,
     held_ranges,
-    recent_info,
     restore_items,
 )
-from context_windows.compaction.plan import Outcome, compact
-from context_windows.window.extents import Edited, Extent, Summary
 from context_windows.window.items import Item, MessageItem
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem

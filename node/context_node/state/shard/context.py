@@ -38,15 +38,19 @@ from context_node.state.window.limits import Limits
 from context_node.state.window.stored_items import (
     drop_last,
     extents_between,
-    held_ranges,
     info_decoder,
-    restore_items,
     shared_blocks,
     without_shared,
 )
 from context_windows.compaction.plan import Plan
 from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.extents import Extent, add_extents, to_extents
+from context_windows.window.extents import (
+    Extent,
+    add_extents,
+    held_ranges,
+    restore_items,
+    to_extents,
+)
 from context_windows.window.items import Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without

@@ -16,8 +16,7 @@ from msgspec.structs import replace
 
 from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.branches import Branch
-from context_node.state.window.stored_items import held_ranges
-from context_windows.window.extents import Edited, Extent, Listed, Recalled, Summary
+from context_windows.window.extents import Edited, Extent, Listed, Recalled, Summary, held_ranges
 from context_windows.window.ranges import Range, merged, without
 
 RANGES_MAX = 1_000

@@ -14,17 +14,17 @@ from context_node.state.api.errors import VersionGone
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import Context
 from context_node.state.window.limits import Limits
-from context_node.state.window.stored_items import (
-    BodyWithInfo,
-    held_ranges,
-    info_decoder,
-    restore_items,
-    without_shared,
-)
+from context_node.state.window.stored_items import info_decoder, without_shared
 from context_node.state.window.tombstones import without_tombstones
 from context_windows.compaction.explanations import UNCHANGED, Why
 from context_windows.messages.rewrites import Rewrite
-from context_windows.window.extents import Extent, WithBody
+from context_windows.window.extents import (
+    BodyWithInfo,
+    Extent,
+    WithBody,
+    held_ranges,
+    restore_items,
+)
 from context_windows.window.items import Info, are_plain, live_item
 from context_windows.window.ranges import Range
 from context_windows.window.window import Window

@@ -1,33 +1,12 @@
-"""Restores the items of a window from its stored extents and messages, and edits those extents.
+"""Edits the stored extents of a window, and decodes the stored `Info` of its messages."""
 
-Invariant: `restore_items(to_extents(items), messages)` gives equal items.
-"""
-
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
 import msgspec
 
-from context_windows.window.extents import (
-    Edited,
-    Extent,
-    Listed,
-    Marker,
-    Recalled,
-    Summary,
-    Unchanged,
-)
-from context_windows.window.items import Info, Item, edited, live_item
-from context_windows.window.ranges import Range, merged
-from context_windows.window.synthetic_items import (
-    list_item,
-    marker_item,
-    stored_block,
-    stored_summary,
-)
-
-BodyWithInfo = tuple[bytes, Info]
-"""(body as JSON, decoded info) of a message of the history."""
+from context_windows.window.extents import Extent, Listed, Recalled, Summary, Unchanged
+from context_windows.window.items import Info
 
 info_encoder = msgspec.msgpack.Encoder()
 info_decoder = msgspec.msgpack.Decoder(Info)
@@ -66,43 +45,6 @@ def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Ex
     return found
 
 
-def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
-    """The items of these extents. `messages` holds the messages that the extents name."""
-    items: list[Item] = []
-    for extent in extents:
-        match extent:
-            case Unchanged(first, last):
-                items += [live_item(seq, *messages[seq]) for seq in range(first, last + 1)]
-            case Edited(seq) if not messages[seq][1].parts:
-                # The message was erased after the extents were read.
-                items.append(live_item(seq, *messages[seq]))
-            case Edited(seq, pinned, skipped, cleared, counts, cuts, cut_tokens):
-                items.append(
-                    edited(
-                        live_item(seq, *messages[seq]),
-                        skipped=skipped,
-                        cleared=cleared,
-                        cuts=cuts,
-                        counts=counts,
-                        cut_tokens=cut_tokens,
-                        stripped=extent.stripped,
-                        bare_tokens=extent.bare_tokens,
-                        pinned=pinned,
-                    )
-                )
-            case Summary(first, last, body, role, tokens, parts, origin):
-                assert body is not None, "`whole_extents` adds it"
-                items.append(stored_summary((first, last), body, role, tokens, parts, origin))
-            case Listed(entries):
-                items.append(list_item(entries))
-            case Marker(seq, call_id):
-                items.append(marker_item(seq, call_id))
-            case Recalled(seq, body, tokens, quoted, origin, sources):
-                assert body is not None, "`whole_extents` adds it"
-                items.append(stored_block(seq, body, tokens, quoted, origin, sources))
-    return items
-
-
 def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
     """The extents of a window without those after `last_seq`."""
     kept: list[Extent] = []
@@ -126,17 +68,6 @@ def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent],
     """The extents without `shared_blocks`, and how many of the first `count` items are left."""
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))
-
-
-def held_ranges(extents: Iterable[Extent]) -> list[Range]:
-    """The messages of the history in these extents, as ascending ranges."""
-    held: list[Range] = []
-    for extent in extents:
-        if isinstance(extent, Unchanged):
-            held.append((extent.first, extent.last))
-        elif isinstance(extent, Edited):
-            held.append((extent.seq, extent.seq))
-    return merged(held)
 
 
 def stored_tokens(info: bytes) -> int:

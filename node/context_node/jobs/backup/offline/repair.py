@@ -59,7 +59,7 @@ from context_node.state.shard.erasures import all_redacted, redacted
 from context_node.state.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.state.shard.loads import Completion, LoadPart, LoadRows
 from context_node.state.shard.preamble_changes import encode_preamble
-from context_node.state.window.stored_items import held_ranges, info_decoder, info_encoder
+from context_node.state.window.stored_items import info_decoder, info_encoder
 from context_node.storage.databases import tables
 from context_node.storage.databases.files import CHUNK, OBJECT, decode_held
 from context_node.storage.databases.packing import pack
@@ -77,7 +77,7 @@ from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect
 from context_windows.messages.file_stubs import find_stubs
 from context_windows.messages.parts import TEXT, PartInfo, encode_json
-from context_windows.window.extents import Extent, Unchanged
+from context_windows.window.extents import Extent, Unchanged, held_ranges
 from context_windows.window.items import Info, timestamp
 from context_windows.window.preambles import NO_PREAMBLE
 
