@@ -8,7 +8,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import islice, pairwise
+from random import Random
 from typing import Any
 
 import pytest
@@ -24,6 +25,7 @@ from context_windows import (
     convert,
     count,
     fit,
+    fit_in_steps,
 )
 from context_windows.api import request_writer, windows
 from context_windows.compaction.history_replay import Replay
@@ -56,7 +58,15 @@ def chat(turns: int, topic: str = "order") -> list[Json]:
 
 
 def everything(window: FittedWindow[Any]) -> str:
-    return json.dumps([window.request, window.used_tokens, window.omitted, window.waits_for])
+    return json.dumps(
+        [
+            window.request,
+            window.used_tokens,
+            window.omitted,
+            window.waits_for,
+            window.left_out_tokens,
+        ]
+    )
 
 
 def test_a_short_history_goes_to_the_model_as_it_is() -> None:
@@ -82,19 +92,47 @@ def test_w4_a_window_grows_at_its_end_between_few_compactions() -> None:
     assert 1 <= breaks <= 6
 
 
+def untidy_chat(random: Random) -> list[Json]:
+    """A chat with pauses, and with pinned, hidden, blank, long, late and repeated messages."""
+    messages = chat(14)
+    changes: list[Json] = [{"pinned": True}, {"hidden": True}, {"content": ""}, {"role": "system"}]
+    changes += [{"content": "A line of the log. " * lines} for lines in (40, 300)]
+    changes += [{"inserted_at": f"2026-01-01T0{hour}:00:00Z"} for hour in range(3)]
+    for change in random.sample(changes, 6):
+        questions = messages[1::4]
+        random.choice(questions if "role" in change else messages[1:]).update(change)
+    for take in messages.pop, messages.__getitem__:
+        at = random.choice([at for at, each in enumerate(messages) if each["role"] == "tool"])
+        messages.insert(random.randint(at, len(messages)), take(at))
+    return messages
+
+
 @pytest.mark.parametrize("format", FORMATS)
 @pytest.mark.parametrize("policy", ["last_n", "auto", "semantic"])
 def test_a_cache_never_changes_a_result(format: str, policy: str) -> None:
-    messages, warm = chat(14), Cache()
-    settings: Json = {"model": MODEL, "budget": 700, "policy": policy, "format": format}
-    edited = [*messages[:5], {**messages[5], "content": "Never mind."}, *messages[6:]]
-    steps: list[tuple[list[Json], Json]] = [(messages[:end], {}) for end in range(1, 57, 5)]
-    steps += [(edited, {}), (messages, {}), (messages[:20], {}), (messages[9:], {})]
-    others = {"budget": 800}, {"instructions": "Be brief."}, {"instructions": "Be kind."}
-    steps += [(messages, other) for other in (*others, {"tools": TOOLS}, {"model": "gpt-4"}, {})]
-    for history, other in steps:
-        cached, cold = (fit(history, cache=each, **settings | other) for each in (warm, Cache(0)))
-        assert everything(cached) == everything(cold)
+    random = Random(f"{format} {policy}")
+    messages, cache = untidy_chat(random), Cache(random.choice([40_000, 100_000, 1 << 20]))
+    config = random.choice([{}, {"keep_first": 2}, {"clear_tool_results": {"keep_last": 1}}])
+    usual: Json = {"model": MODEL, "budget": 700, "format": format}
+    usual["policy"] = {"strategy": policy, "config": config}
+    others: list[Json] = [{"budget": 800}, {"tools": TOOLS}, {"model": "gpt-4"}]
+    others += [{"instructions": "Be brief."}, {"instructions": "Be kind."}]
+    for end in [*range(1, 57, 4), 57, 57, 20, 57]:
+        history, settings = messages[:end], usual
+        match random.choice(["edit", "trim", "settings", "cancel", "evict", "evict", "", ""]):
+            case "edit":
+                at = random.choice([-1, random.randrange(end)])
+                history[at] = {**history[at], "content": "Never mind."}
+            case "trim":
+                history = history[9:]
+            case "settings":
+                settings = usual | random.choice(others)
+            case "cancel":
+                [*islice(fit_in_steps(history, cache=cache, warn=False, **settings), 2)]
+            case "evict":
+                cache.windows.clear()
+        warm, cold = (fit(history, cache=one, warn=False, **settings) for one in (cache, Cache(0)))
+        assert everything(warm) == everything(cold)
 
 
 def test_another_process_makes_the_same_window() -> None:
@@ -131,6 +169,50 @@ def test_a_call_counts_replays_and_writes_only_what_is_new(monkeypatch: pytest.M
     assert work([*messages[:101], HELLO]) == (1, 2, 0), "from the first call"
     assert work([HELLO, *messages[1:102]]) == (0, 102, 1)
     assert work(messages[:102], instructions="Be brief.") == (0, 102, 1)
+
+
+def test_after_its_window_was_evicted_a_call_reads_only_the_messages_of_that_window() -> None:
+    messages, cache = chat(40)[:-3], Cache()
+    settings: Json = {"model": MODEL, "budget": 1_000, "policy": "last_n", "cache": cache}
+    before = fit(messages[:-1], **settings)
+    cache.windows.clear()
+    cache.counts.clear()
+
+    assert len([*fit_in_steps(messages, **settings)]) == len(before.messages) + 1 < 50
+    assert len([*fit_in_steps([*messages, HELLO], **settings)]) == 1
+    assert cache.lookups == {"hit": 1, "partial": 1, "miss": 1}
+
+
+def test_a_changed_last_question_does_not_cause_a_replay_of_the_history() -> None:
+    messages, cache = chat(20), Cache()
+    with_sources = {"role": "user", "content": "Hello, given these search results: ..."}
+    for question in with_sources, HELLO:
+        fit([*messages, question], model=MODEL, budget=1_000, cache=cache)
+    assert cache.lookups == {"hit": 0, "partial": 1, "miss": 1}
+
+
+def test_a_long_history_does_not_evict_the_entries_of_another_chat(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cache = Cache(200_000)
+    settings: Json = {"model": MODEL, "budget": 700, "policy": "last_n", "cache": cache}
+    fit(chat(2), **settings)
+    fit([{"role": "user", "content": f"Hello {number}"} for number in range(400)], **settings)
+
+    monkeypatch.delattr(windows, "prepare_all")  # Nothing is counted again.
+    fit(chat(2), **settings)
+    count(chat(2), model=MODEL, cache=cache)
+    assert cache.lookups == {"hit": 1, "partial": 0, "miss": 2}
+
+
+def test_fit_in_steps_returns_the_window_of_fit_and_refuses_an_unknown_argument() -> None:
+    steps = fit_in_steps(chat(2), model="claude-opus-4-5", cache=Cache(0))
+    assert len([*islice(steps, 9)]) == 9
+    with pytest.raises(StopIteration) as end:
+        next(steps)
+    assert everything(end.value.value) == everything(fit(chat(2), model="claude-opus-4-5"))
+    with pytest.raises(InvalidInputError, match="budgets is not a field"):
+        next(fit_in_steps([HELLO], model=MODEL, budgets=9))  # type: ignore[call-arg]
 
 
 def test_neither_the_history_nor_the_cache_shares_anything_with_a_result() -> None:

@@ -11,7 +11,7 @@ other modules are shared with the server of Context Store, and may change with a
 """
 
 from context_windows.api.cache import CACHE, Cache
-from context_windows.api.functions import FitWarning, convert, count, fit
+from context_windows.api.functions import FitWarning, convert, count, fit, fit_in_steps
 from context_windows.api.history_tools import HISTORY_TOOL_NAMES, HistoryTools
 from context_windows.api.options import FitOptions, Policy, PolicyName, StrategyConfig
 from context_windows.api.request_types import (
@@ -81,6 +81,7 @@ __all__ = [
     "convert",
     "count",
     "fit",
+    "fit_in_steps",
     "model_profile",
     "read_usage",
 ]

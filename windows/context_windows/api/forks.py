@@ -11,8 +11,11 @@ not enough, because a call also takes the locks of lazy imports, of `cached_prop
 import logging  # noqa: F401
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from typing import TypeVar
+
+Result = TypeVar("Result")
 
 _entrance = threading.RLock()
 """The lock that is held during a fork, so that no new library call can start."""
@@ -37,6 +40,19 @@ def delaying_forks() -> Iterator[None]:
             yield
         finally:
             _calls.pop(thread, None)
+
+
+def steps_delaying_forks(steps: Generator[None, None, Result]) -> Generator[None, None, Result]:
+    """Run each step of a generator inside `delaying_forks`. A fork may happen between two steps,
+    so the generator must hold no lock when it yields."""
+    while True:
+        with delaying_forks():
+            try:
+                next(steps)
+            except StopIteration as end:
+                result: Result = end.value
+                return result
+        yield
 
 
 def _wait_for_calls() -> None:

@@ -1,11 +1,11 @@
-"""The library's public functions: `fit`, `count` and `convert`."""
+"""The library's public functions: `fit`, `fit_in_steps`, `count` and `convert`."""
 
 import warnings
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from typing import Any, Literal, Unpack, overload
 
 from context_windows.api.cache import CACHE, Cache
-from context_windows.api.forks import delaying_forks
+from context_windows.api.forks import delaying_forks, steps_delaying_forks
 from context_windows.api.options import ConvertOptions, FitOptions, Instructions, Policy, Tools
 from context_windows.api.request_types import (
     AnthropicRequest,
@@ -144,26 +144,55 @@ def fit(
     Warns:
         FitWarning: For each of the window's `warnings`.
     """
+    steps = fit_in_steps(
+        messages,
+        model=model,
+        budget=budget,
+        policy=policy,
+        format=format,
+        instructions=instructions,
+        tools=tools,
+        model_family=model_family,
+        model_profile=model_profile,
+        tokenizer=tokenizer,
+        trigger_ratio=trigger_ratio,
+        target_ratio=target_ratio,
+        images_max=images_max,
+        cache_marks=cache_marks,
+        warn=False,
+        cache=cache,
+    )
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        window: FittedWindow[Any] = end.value
+    if warn:
+        _warn(window.warnings)
+    return window
+
+
+def fit_in_steps(
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Format | None = None,
+    **options: Unpack[FitOptions],
+) -> Generator[None, None, FittedWindow[Any]]:
+    """Do the work of `fit` in short steps, so that a server can do other work between them.
+
+    Each `next` on the generator reads about one message, and may be called from any thread. The
+    window is the generator's return value, that is, the `value` of its `StopIteration`. To cancel,
+    drop the generator. Do not modify the messages until it has ended. See `fit` for the arguments
+    and errors.
+    """
+    arguments: dict[str, Any] = {"model": model, "format": format, "cache_marks": True, **options}
+    cache, warn = arguments.pop("cache", CACHE), arguments.pop("warn", True)
     elements = list_elements(messages)  # A caller's iterator may block, and must not delay a fork.
     with delaying_forks():
-        settings = read_settings(
-            cache,
-            model_profile,
-            model=model,
-            budget=budget,
-            policy=policy,
-            format=format,
-            instructions=instructions,
-            tools=tools,
-            model_family=model_family,
-            tokenizer=tokenizer,
-            trigger_ratio=trigger_ratio,
-            target_ratio=target_ratio,
-            images_max=images_max,
-            cache_marks=cache_marks,
-        )
-        input_warnings = [*row_warnings(elements)]
-        window = fitted_window(elements, settings, cache)
+        settings = read_settings(cache, arguments.pop("model_profile", None), **arguments)
+        input_warnings = row_warnings(elements)
+    window = yield from steps_delaying_forks(fitted_window(elements, settings, cache))
     window.warnings += input_warnings
     if warn:
         _warn(window.warnings)

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -11,7 +11,7 @@ from context_windows.errors import InvalidInputError
 from context_windows.messages.shapes import object_or_empty
 
 
-class GivenMessage(NamedTuple):
+class GivenMessage(msgspec.Struct, frozen=True, gc=False):
     """One message that the caller passed in, encoded as JSON."""
 
     json: bytes

@@ -51,7 +51,7 @@ class _Policy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     config: dict[str, Any] = {}
 
 
-class Arguments(msgspec.Struct, frozen=True):
+class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of `fit` other than the messages, as a struct for validation. See `fit` for
     their meaning."""
 
@@ -259,12 +259,12 @@ def _counted_preamble(
     texts = [b"" if each is None else msgspec.json.encode(each) for each in (instructions, tools)]
     preamble = Preamble(texts[0], texts[1])
     key = key_of("preamble", tokenizer, preamble.digest())
-    if (counted := cache.get(key)) is None:
+    if (counted := cache.counts.get(key)) is None:
         _check("instructions", check_instructions, instructions or "")
         _check("tools", check_tools, tools or [])
         deferred = deferred_costs(preamble.tools, tokenizer) if defers(preamble.tools) else NO_COSTS
         counted = preamble_sizes(preamble, tokenizer), deferred
-        cache.put(key, counted, 150 * (1 + len(deferred)))
+        cache.counts.put(key, counted, 150 * (1 + len(deferred)))
     return msgspec.structs.replace(preamble, sizes=counted[0]), counted[1]
 
 

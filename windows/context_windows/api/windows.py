@@ -1,11 +1,12 @@
 """Builds the window for a caller's history, continuing from the longest prefix in the cache.
 
-The cache has two kinds of entries. A counted message is keyed by its content, regardless of its
+The cache has three kinds of entries. A counted message is keyed by its content, regardless of its
 position. A window is keyed by a hash of all messages so far, so editing a message invalidates only
-the windows from that message on. Those are rebuilt without counting any unchanged message again.
+the windows from that message on. A stored checkpoint has the same kind of key, but lacks the text
+of its messages, so it stays in the cache long after its window was evicted.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from hashlib import blake2b
 from itertools import accumulate
 from types import MappingProxyType
@@ -20,7 +21,7 @@ from context_windows.api.results import FittedWindow, Omission, Removal
 from context_windows.api.sdk_objects import GivenMessage, given_messages
 from context_windows.api.settings import Settings
 from context_windows.compaction.explanations import Explanation
-from context_windows.compaction.history_replay import Checkpoint, Replay
+from context_windows.compaction.history_replay import Checkpoint, Replay, StoredCheckpoint
 from context_windows.compaction.plan import needs_compaction, over_budget_reason
 from context_windows.errors import InvalidInputError
 from context_windows.preparation.costs import prepare_all
@@ -63,35 +64,51 @@ class _Cached(NamedTuple):
     formats: FormatsSeen = MappingProxyType({})
 
 
+class _Stored(NamedTuple):
+    """The part of `_Cached` that cannot be read again from the messages of the window."""
+
+    checkpoint: StoredCheckpoint
+    formats: FormatsSeen
+
+
 def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) -> int:
     """The implementation of `count`, given validated settings. Raises `InvalidInputError` for an
     invalid message."""
     given = Messages(given_messages(messages), settings, cache)
-    prepared = map(given.prepared, range(len(given.keys)))
+    prepared = map(given.prepared, range(len(given)))
     return settings.reserved_tokens + sum([each.tokens for each in prepared if not each.hidden])
 
 
-def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow[Any]:
-    """The implementation of `fit`, given validated settings. Raises `InvalidInputError` for an
-    invalid message."""
+def fitted_window(
+    messages: Sequence[Any], settings: Settings, cache: Cache
+) -> Generator[None, None, FittedWindow[Any]]:
+    """The implementation of `fit`, given validated settings. Yields after each message that it
+    reads. Raises `InvalidInputError` for an invalid message."""
     elements = given_messages(messages)
     given = Messages(elements, settings, cache)
-    keys = list(accumulate(given.keys, _chained_hash, initial=settings.window_key()))
-    start, known, seen = cache.supersede(reversed(keys)) or _Cached()
+    texts = [each.json for each in elements]
+    keys = list(accumulate(texts, _chained_hash, initial=settings.window_key()))
     history = History(given.prepared, range(1, len(keys)))
+    start, known, seen = yield from _longest_cached(history, keys, cache)
     replay = Replay(settings.plan, start)
-    while replay.count < len(history):
+    for position in range(start.appended, len(history)):
+        # The checkpoint is taken before the last message, which many apps change in their next
+        # call. It would save nothing for a window that still has the whole history.
+        if position == len(history) - 1 and replay.window.rewrites:
+            stored = replay.stored_checkpoint()
+            cache.checkpoints.put(keys[position], _Stored(stored, seen), stored.size_bytes)
         replay.append_next(history)
+        seen = with_formats_of(seen, [elements[position]])
+        yield
     end, window, plan = replay.checkpoint(), replay.window, settings.plan
-    seen = with_formats_of(seen, elements[start.appended :])
     if settings.detects_format:
         detected = settings.in_format(chosen_format(seen, settings.format))
         if detected.plan != plan:  # Deferred tools take more room in some formats.
-            return fitted_window(messages, detected, cache)
+            return (yield from fitted_window(messages, detected, cache))
         settings = detected
     request, finalized = write_request(end, settings, known)
     size_bytes = text_bytes(end.items) + sum([_objects_bytes(item.parts) for item in end.items])
-    cache.put(keys[-1], _Cached(end, finalized, seen), size_bytes + finalized.size_bytes)
+    cache.windows.put(keys[-1], _Cached(end, finalized, seen), size_bytes + finalized.size_bytes)
 
     if settings.format == formats.PARTS:
         _complete_parts_body(request.body, settings)
@@ -115,6 +132,22 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
         omitted=sorted(changes, key=lambda each: each["seq"] or 0),
         warnings=warnings,
     )
+
+
+def _longest_cached(
+    history: History, keys: Sequence[bytes], cache: Cache
+) -> Generator[None, None, _Cached]:
+    """Return the state for the longest prefix of the history that the cache knows. `keys[n]` is
+    the key of the first n messages. Yields after each message that it reads."""
+    cached: _Cached = cache.windows.supersede(reversed(keys)) or _Cached()
+    # A repeated call stores no new checkpoint, so it must not supersede the old one.
+    is_repeated = cached.window.appended == len(history)
+    stored: _Stored | None = None if is_repeated else cache.checkpoints.supersede(keys[-2::-1])
+    if stored and stored.checkpoint.without_items.appended > cached.window.appended:
+        cache.count_lookup("partial")
+        return _Cached((yield from stored.checkpoint.restore(history)), None, stored.formats)
+    cache.count_lookup("hit" if cached.window.appended else "miss")
+    return cached
 
 
 def _complete_parts_body(body: dict[str, Any], settings: Settings) -> None:
@@ -151,19 +184,22 @@ class Messages:
     """The messages passed to one call. Each is parsed and counted only when it is first needed."""
 
     def __init__(self, given: Sequence[GivenMessage], settings: Settings, cache: Cache) -> None:
-        self._given, self._settings, self._cache = given, settings, cache
-        counting = settings.counting_key()
-        self.keys = [_chained_hash(counting, message.json) for message in given]
-        """The cache key of each message."""
+        self._given, self._settings, self._counts = given, settings, cache.counts
+        self._added_bytes = 0
+        self._counting_key = settings.counting_key()
+
+    def __len__(self) -> int:
+        return len(self._given)
 
     def prepared(self, position: int) -> PreparedMessage:
         """Return the message at `position`, parsed and counted, from the cache if possible. Raises
         `InvalidInputError`."""
-        prepared: PreparedMessage | None = self._cache.get(self.keys[position])
+        key = _chained_hash(self._counting_key, self._given[position].json)
+        prepared: PreparedMessage | None = self._counts.get(key)
         if prepared is None:
             prepared = self._prepare(self._given[position])
             size_bytes = len(prepared.fields) + _objects_bytes(prepared.parts)
-            self._cache.put(self.keys[position], prepared, size_bytes)
+            self._added_bytes += self._counts.put(key, prepared, size_bytes, self._added_bytes)
         return prepared
 
     def removed(self, window: Checkpoint) -> Iterator[Omission]:
@@ -174,12 +210,11 @@ class Messages:
         explanation = Explanation(window.items, window.appended)
         explanation.read(0, window.removed)
         for first, last, (state, *_) in explanation.end():
+            removal = cast(Removal, state)
             for seq in range(first, last + 1) if state in REASONS else ():
-                code = "hidden" if state == "blank" and self.prepared(seq - 1).hidden else state
+                code = "hidden" if state == "blank" and self._is_hidden(seq - 1) else removal
                 index = self._given[seq - 1].position
-                yield Omission(
-                    index=index, seq=seq, part=None, code=cast(Removal, code), why=REASONS[code]
-                )
+                yield {"index": index, "seq": seq, "part": None, "code": code, "why": REASONS[code]}
 
     def with_index(self, entry: Any) -> Omission:
         """Convert an entry of the request writer's `omitted` to an `Omission`, by adding the
@@ -187,6 +222,10 @@ class Messages:
         index = self._given[entry["seq"] - 1].position if entry["seq"] else None
         omission: Omission = {"index": index} | entry
         return omission
+
+    def _is_hidden(self, position: int) -> bool:
+        # The search avoids counting old blank messages again in every call.
+        return b'"hidden"' in self._given[position].json and self.prepared(position).hidden
 
     def _prepare(self, given: GivenMessage) -> PreparedMessage:
         field, settings = f"messages[{given.position}]", self._settings

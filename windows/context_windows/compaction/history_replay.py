@@ -9,16 +9,25 @@ Invariant: the window depends only on the plan and on the messages so far. Every
 compacts at the same points, and between those points the window only grows at its end (W4).
 """
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
+
+import msgspec
 
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
 from context_windows.compaction.pauses import arrival, written_ms
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact
 from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.extents import Unchanged, add_extents, to_extents
-from context_windows.window.items import Item, MessageItem
+from context_windows.window.extents import (
+    Extent,
+    Unchanged,
+    add_extents,
+    held_ranges,
+    restore_items,
+    to_extents,
+)
+from context_windows.window.items import Item, MessageItem, as_message
 from context_windows.window.ranges import merged
 from context_windows.window.returns import (
     CALL_REACH,
@@ -29,6 +38,8 @@ from context_windows.window.returns import (
     with_unit_items,
 )
 from context_windows.window.window import Window
+
+_decode_extents = msgspec.msgpack.Decoder(list[Extent]).decode
 
 
 class Checkpoint(NamedTuple):
@@ -53,6 +64,33 @@ class Checkpoint(NamedTuple):
     timestamp."""
 
 
+class StoredCheckpoint(NamedTuple):
+    """A `Checkpoint` that refers to its messages by their sequence numbers, as a node's stored
+    window does. It takes a few kilobytes."""
+
+    without_items: Checkpoint
+    extents: bytes
+    """The window's extents as MessagePack."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The estimated memory of this checkpoint in bytes."""
+        removed = self.without_items.removed
+        ranges = len(removed.skipped) + len(removed.evicted) + len(removed.replaced)
+        return 1_000 + len(self.extents) + 120 * ranges
+
+    def restore(self, history: Sequence[Item]) -> Generator[None, None, Checkpoint]:
+        """Read the window's messages from the history, and return the complete checkpoint. Yields
+        after each message."""
+        extents, messages = _decode_extents(self.extents), {}
+        for first, last in held_ranges(extents):
+            for seq in range(first, last + 1):
+                item = as_message(history[seq - 1])
+                messages[seq] = item.original, item.info()
+                yield
+        return self.without_items._replace(items=tuple(restore_items(extents, messages)))
+
+
 class Replay:
     """Builds a window by appending and compacting message by message. `window` is the result for
     the first `count` messages of the history."""
@@ -74,6 +112,11 @@ class Replay:
         closed = None if window.open_calls or window.pending_reasoning else _copied(window)
         state = tuple(window.items), window.rewrites, self._removed
         return Checkpoint(self.count, *state, is_whole, closed, self._tokens, self._latest_ms)
+
+    def stored_checkpoint(self) -> StoredCheckpoint:
+        """Return a snapshot without the text of the window's messages."""
+        extents = msgspec.msgpack.encode(to_extents(self.window.items))
+        return StoredCheckpoint(self.checkpoint()._replace(items=(), closed=None), extents)
 
     def append_next(self, history: Sequence[Item]) -> bool:
         """Append the next message of the history, and compact the window if necessary. Returns

@@ -1,6 +1,7 @@
 """Gives prepared messages the sequence numbers and the JSON that they would have in a store."""
 
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 from typing import overload
 
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -21,8 +22,9 @@ class History(Sequence[Item]):
     def __init__(self, prepared: Callable[[int], PreparedMessage], seqs: Sequence[int]) -> None:
         self._prepared, self._seqs = prepared, seqs
         self._items: dict[int, Item] = {}
-        others = (at for at in range(len(seqs)) if not _may_be_prompt(prepared(at)))
-        self._prompt_count = next(others, len(seqs))
+        self._prompt_count = 0
+        """The number of leading messages that are known to belong to the system prompt."""
+        self._rest_of_prompt = takewhile(_may_be_prompt, map(prepared, range(len(seqs))))
 
     def __len__(self) -> int:
         return len(self._seqs)
@@ -47,10 +49,15 @@ class History(Sequence[Item]):
         usage = b',"usage":%b' % message.usage.as_json() if message.usage else b""
         time = timestamp(message.at_ms).encode()
         body = b'{"seq":%d,%b%b,"inserted_at":"%b"}' % (seq, message.fields, usage, time)
-        is_prompt = position < self._prompt_count and message.role in SYSTEM_ROLES
+        is_prompt = message.role in SYSTEM_ROLES and self._is_in_prompt(position)
         parts = () if message.hidden else message.parts  # Windows skip messages without parts.
         info = Info(message.role, message.tokens, parts, seq, is_prompt)
         return live_item(seq, body, info, message.pinned)
+
+    def _is_in_prompt(self, position: int) -> bool:
+        while self._prompt_count <= position and next(self._rest_of_prompt, None):
+            self._prompt_count += 1
+        return position < self._prompt_count
 
 
 def _may_be_prompt(message: PreparedMessage) -> bool:

@@ -71,7 +71,7 @@ class Recording:
     def prepare(self, messages: Sequence[Any], settings: Settings) -> list[PreparedMessage]:
         """Parse the given messages and count their tokens, as `fit` does."""
         given = Messages(given_messages(messages), settings, self._cache)
-        return [*map(given.prepared, range(len(given.keys)))]
+        return [*map(given.prepared, range(len(given)))]
 
     def real_window(self, position: int, before: bool = False) -> list[Item]:
         """Return the window that the recorded agent had after `position` messages. If the app
