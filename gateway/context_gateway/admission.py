@@ -16,8 +16,10 @@ large ones. `make faults NAME=largest ARGS=gateway` measures the fractions and f
 import asyncio
 import ctypes
 import gc
+import math
+import time
 from collections import Counter
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
@@ -50,6 +52,8 @@ SMALL_BYTES, LARGE_BYTES = 64 << 10, 2 << 20
 """The sizes that classify requests: small up to `SMALL_BYTES`, large above `LARGE_BYTES`, and
 medium in between. Each class has its own worker thread, so no request waits for a much larger
 one."""
+SLICE_S = 0.005
+"""How many seconds long work may use its thread before it goes to the end of the thread's queue."""
 
 Result = TypeVar("Result")
 
@@ -122,6 +126,11 @@ class _WorkingPool(_Pool):
         super().__init__(size_bytes)
         self._freed_bytes = 0
 
+    def admits(self, key_id: str, size_bytes: int) -> bool:
+        """Whether the API key may reserve so many bytes for new work."""
+        kept_free = min(100 * size_bytes + self.held[key_id] // 3, self.available_to(key_id) // 3)
+        return size_bytes + kept_free <= self.free_bytes
+
     def give_back(self, key_id: str, size_bytes: int) -> None:
         self._freed_bytes += size_bytes
         if self._freed_bytes > self.size_bytes // 4:
@@ -135,7 +144,7 @@ class _WorkingPool(_Pool):
 class _Lease:
     """The memory that is reserved for one request."""
 
-    pool: _Pool
+    pool: _WorkingPool
     key_id: str
     taken_bytes: int = 0
     """The bytes reserved from the pool. Reset to 0 when the request ends."""
@@ -219,7 +228,7 @@ class Admission:
                 raise self._too_large()
             # Reserve memory for the decoded body, an equally large window, and the window's JSON.
             needed = REQUEST_BYTES + 2 * weight.size_bytes + len(body)
-            await self._working.wait_until(lambda: self._may_work(key_id, needed))
+            await self._working.wait_until(lambda: self._working.admits(key_id, needed))
             self._working.take(key_id, needed)
             lease.taken_bytes = needed
             lease.used_bytes = lease.decoded_bytes = weight.size_bytes
@@ -248,11 +257,6 @@ class Admission:
         has_other_bodies = pool.held[key_id] > own
         kept_free = pool.available_to(key_id) * 7 // 15 if has_other_bodies else 0
         return _counted(length) - own + kept_free <= pool.free_bytes
-
-    def _may_work(self, key_id: str, size_bytes: int) -> bool:
-        pool = self._working
-        kept_free = min(100 * size_bytes + pool.held[key_id] // 3, pool.available_to(key_id) // 3)
-        return size_bytes + kept_free <= pool.free_bytes
 
     def _too_large(self) -> ApiError:
         return ApiError(
@@ -350,6 +354,36 @@ async def in_thread_if_large(work: Callable[[], Result]) -> Result:
     return await in_thread(work) if used_bytes() > SMALL_BYTES else work()
 
 
+async def in_slices(steps: Generator[None, None, Result], paused_bytes: int) -> Result:
+    """Run a generator to its end in the current request's worker thread, and return its value.
+    If the request is cancelled, the work stops after the current step.
+
+    The work pauses every `SLICE_S` to let other requests use the thread. It keeps up to
+    `paused_bytes` of memory during a pause, so it does not pause unless these can be reserved. A
+    large request never pauses, because only one may hold its copies at a time.
+    """
+    task = asyncio.current_task()
+    may_pause = used_bytes() <= LARGE_BYTES and _try_to_reserve(paused_bytes)
+
+    def run_slice() -> list[Result]:
+        until_s = time.monotonic() + SLICE_S if may_pause else math.inf
+        try:
+            while True:
+                next(steps)
+                if time.monotonic() >= until_s or (task and task.cancelling()):
+                    return []
+        except StopIteration as end:
+            return [end.value]
+
+    try:
+        while not (results := await in_thread(run_slice)):
+            pass
+        return results[0]
+    finally:
+        with suppress(ValueError):  # After a second cancellation, a step may still be running.
+            steps.close()
+
+
 def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
     """Estimate the number of values in a JSON document and its decoded size, without decoding it.
     With more than `values_max` values, the result may be a much rougher upper bound."""
@@ -366,6 +400,19 @@ def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
     longest = max([max(map(len, texts), default=0), *starmap(mul, wide)])
     more = sum([length * (width - 1) for length, width in wide])
     return Weight(values, len(json) + more + longest + VALUE_BYTES * values)
+
+
+def _try_to_reserve(size_bytes: int) -> bool:
+    """Reserve memory for optional work of the current request, on top of what it uses. Returns
+    False if memory is so scarce that a new request would have to wait for as much."""
+    if (lease := _lease.get()) is None or not lease.taken_bytes:
+        return True
+    if (more := lease.used_bytes + size_bytes - lease.taken_bytes) > 0:
+        if not lease.pool.admits(lease.key_id, more):
+            return False
+        lease.pool.take(lease.key_id, more)
+        lease.taken_bytes += more
+    return True
 
 
 def _thread_for(size_bytes: int) -> ThreadPoolExecutor:

@@ -5,11 +5,11 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
-from context_gateway.admission import in_thread
+from context_gateway.admission import in_slices, in_thread, used_bytes
 from context_gateway.chains.tenants import CHECK_S, Tenant
 from context_gateway.checks import check_files
 from context_gateway.limits import ModelLimits
@@ -23,7 +23,7 @@ from context_windows import (
     StrategyConfig,
     WindowError,
     count,
-    fit,
+    fit_in_steps,
 )
 from contextstore import Unavailable
 
@@ -36,6 +36,10 @@ BUDGET_MAX = 10_000_000
 
 ITEMS_MAX = 10_000
 """The maximum number of messages in a window."""
+
+FITTING_COPIES = 3
+"""The memory that `fit` holds between two steps, as a multiple of the decoded request. We measured
+1.7 for an agent's log, and at most 2.6 for short messages and for long arguments of tool calls."""
 
 _SUMMARIZING = ("summarize", "webhook")
 """The names of the window strategies that replace old messages with a summary. They need the store,
@@ -51,7 +55,7 @@ class Fitter:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._cache = Cache(settings.memory_bytes // 20)
+        self.cache = Cache(settings.memory_bytes // 20)
         self._policies = WeakKeyDictionary[Tenant, tuple[Json | None, float]]()
         """The window policy that was last read from the store for each API key, with the monotonic
         time of that read."""
@@ -89,7 +93,7 @@ class Fitter:
 
     async def count(self, history: Sequence[Json], **given: Any) -> int:
         """Return the result of the library's `count` for these arguments. Raises `WindowError`."""
-        own: Json = {"model_family": self._settings.model_family, "cache": self._cache}
+        own: Json = {"model_family": self._settings.model_family, "cache": self.cache}
         return await in_thread(partial(count, history, **own, **given))
 
     async def within(
@@ -104,22 +108,19 @@ class Fitter:
         return messages, _count_images(messages)
 
     async def _fit(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:
-        given = {**given, "budget": given.get("budget") or UNLIMITED}
+        # Disable the library's warnings, because the gateway knows the model's limit better.
+        own: Json = {
+            "model_family": self._settings.model_family,
+            "cache": self.cache,
+            "warn": False,
+        }
+        given = {**_CHAT, **own, **given, "budget": given.get("budget") or UNLIMITED}
         try:
-            return await in_thread(partial(self._window, history, given))
+            return await in_slices(fit_in_steps(history, **given), FITTING_COPIES * used_bytes())
         except BudgetTooSmallError:
             raise Overflow("Shorten the instructions or the tools.", None) from None
         except WindowError as error:
             raise invalid(error.message) from None
-
-    def _window(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:
-        # Disable the library's warnings, because the gateway knows the model's limit better.
-        own: Json = {
-            "model_family": self._settings.model_family,
-            "cache": self._cache,
-            "warn": False,
-        }
-        return cast(FittedWindow[Json], fit(history, **_CHAT | own | given))
 
     async def _read_policy(self, tenant: Tenant) -> Json | None:
         if self._settings.policy:

@@ -1,9 +1,13 @@
 """The gateway's Prometheus metrics, which docs/using/gateway.md describes."""
 
+from collections.abc import Iterator
+
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
+from prometheus_client.core import CounterMetricFamily
+from prometheus_client.registry import Collector
 
 from context_gateway.protocol.bills import Bill
-from context_windows import read_usage
+from context_windows import Cache, read_usage
 
 PREFIX = "contextstore_gateway"
 
@@ -50,3 +54,17 @@ class Metrics:
 
     def _counter(self, name: str, text: str, *labels: str) -> Counter:
         return Counter(f"{PREFIX}_{name}", text, labels, registry=self.registry)
+
+
+class CacheCollector(Collector):
+    """Reports the hits and misses of the library's cache."""
+
+    def __init__(self, cache: Cache) -> None:
+        self._cache = cache
+
+    def collect(self) -> Iterator[CounterMetricFamily]:
+        text = "Windows that were fitted, by what the cache had for them."
+        lookups = CounterMetricFamily(f"{PREFIX}_cache_lookups", text, labels=["outcome"])
+        for outcome, count in self._cache.lookups.items():
+            lookups.add_metric([outcome], count)
+        yield lookups

@@ -10,7 +10,7 @@ from context_gateway.chains.recorder import Recorder
 from context_gateway.chains.tenants import Tenants
 from context_gateway.fitting import Fitter
 from context_gateway.limits import LimitTracker
-from context_gateway.metrics import Metrics
+from context_gateway.metrics import CacheCollector, Metrics
 from context_gateway.protocol.ids import Hasher
 from context_gateway.settings import Settings
 from context_gateway.store_check import StoreCheck
@@ -35,6 +35,7 @@ class Services:
 async def running_services(settings: Settings) -> AsyncIterator[Services]:
     async with AsyncExitStack() as stack:
         metrics, fitter, tenants, store_check = Metrics(), Fitter(settings), None, None
+        metrics.registry.register(CacheCollector(fitter.cache))
         if settings.url:
             tenants = Tenants(settings.url, settings.store_tls, Hasher(settings.secret))
             stack.push_async_callback(tenants.close)

@@ -2,8 +2,9 @@
 
 import asyncio
 import json
+import threading
 import tracemalloc
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AsyncExitStack, suppress
 from functools import wraps
 from pathlib import Path
@@ -53,6 +54,59 @@ async def test_a_large_request_waits_for_room_and_small_ones_pass_it() -> None:
         await admit(gate, b"{}")
         assert not second.done()
     await second
+
+
+@pytest.mark.parametrize(
+    ("body", "paused_bytes", "order"),
+    [
+        pytest.param(json.dumps(["x" * 100_000]).encode(), 500_000, "ababab", id="medium"),
+        pytest.param(
+            json.dumps(["x" * 100_000]).encode(), MEMORY_BYTES * 9, "aaabbb", id="no room"
+        ),
+        pytest.param(json.dumps(["x" * 1_100_000]).encode(), 0, "aaabbb", id="large"),
+    ],
+)
+@in_loop
+async def test_long_work_takes_turns_if_its_memory_is_reserved(
+    monkeypatch: pytest.MonkeyPatch, body: bytes, paused_bytes: int, order: str
+) -> None:
+    monkeypatch.setattr(admission, "SLICE_S", 0)
+    done, are_queued = list[str](), threading.Event()
+
+    def steps(name: str) -> Generator[None, None, str]:
+        for _ in range(3):
+            assert are_queued.wait(30)
+            done.append(name)
+            yield
+        return name
+
+    async with Admission(8 * MEMORY_BYTES).admitted(KEY, len(body), pieces(body)):
+        both = asyncio.gather(*[admission.in_slices(steps(name), paused_bytes) for name in "ab"])
+        await asyncio.sleep(0)
+        are_queued.set()
+        assert await both == ["a", "b"]
+    assert "".join(done) == order
+
+
+@in_loop
+async def test_cancelled_work_stops_after_its_current_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "SLICE_S", 3600)
+    has_begun, is_cancelled, done = threading.Event(), threading.Event(), list[int]()
+
+    def steps() -> Generator[None, None, None]:
+        for step in range(3):
+            has_begun.set()
+            assert is_cancelled.wait(30)
+            done.append(step)
+            yield
+
+    work = asyncio.create_task(admission.in_slices(steps(), 0))
+    assert await asyncio.to_thread(has_begun.wait, 30)
+    work.cancel()
+    is_cancelled.set()
+    with pytest.raises(asyncio.CancelledError):
+        await work
+    assert done == [0]
 
 
 @in_loop

@@ -105,6 +105,20 @@ def test_streams_that_ask_for_no_usage_are_counted_exactly(
     assert counted()[1] == sum(each["prompt_tokens"] for each in model.usages[first:])
 
 
+def test_the_metrics_count_a_miss_for_a_new_chat_and_a_hit_for_its_next_turn(gateway: Gateway):
+    def lookups() -> list[float]:
+        page = httpx.get(gateway.url.replace("/v1", "/metrics"), trust_env=False).text
+        found = re.findall(r'(?m)^\w+cache_lookups_total{outcome="(?:hit|miss)"} (\S+)', page)
+        return [*map(float, found)]
+
+    (hits, misses), messages = lookups(), [user("Is this chat in the cache?"), user("And now?")]
+    gateway.chat(messages[:1]).raise_for_status()
+    assert lookups()[1] > misses
+    misses = lookups()[1]
+    gateway.chat(messages).raise_for_status()
+    assert lookups()[0] > hits and lookups()[1] == misses
+
+
 @pytest.mark.parametrize("leaves", [True, False], ids=["caller leaves", "server is silent"])
 @pytest.mark.parametrize("front", ["chat", "stored", "unstored"])
 def test_a_call_without_a_usage_is_estimated(

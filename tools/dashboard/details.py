@@ -282,6 +282,12 @@ def _gateway() -> list[Panel]:
             "s",
             Line(slow, "p99", "no requests"),
         ),
+        graph(
+            "Gateway cache",
+            "A miss reads a whole history. If few chats are new, raise the gateway's memory.",
+            "ops",
+            Line(by("outcome", "cache_lookups_total"), "{{outcome}}", off),
+        ),
     ]
 
 
