@@ -3,6 +3,7 @@ policy."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from hashlib import blake2b
 from typing import Annotated, Any, NamedTuple, TypeVar
 
@@ -111,7 +112,7 @@ class Settings(NamedTuple):
     def counting_key(self) -> bytes:
         """A cache key over the settings that affect the token counts of a message."""
         strategy = self.plan.strategy
-        options = strategy.compress, strategy.identifiers, strategy.notes
+        options = strategy.compress, strategy.notes
         return key_of("counting", self.tokenizer, self.model, options, dict(self.deferred))
 
     def window_key(self) -> bytes:
@@ -163,7 +164,8 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
             field="target_ratio",
         )
     limits = (UNLIMITED, UNLIMITED) if budget == UNLIMITED else (ITEMS_MAX, BYTES_MAX)
-    plan = Plan(budget - sizes.tokens - opening, trigger, target, strategy, *limits)
+    room, count = budget - sizes.tokens - opening, partial(tokens.count_text, tokenizer)
+    plan = Plan(room, trigger, target, strategy, *limits, count_text=count)
     return Settings(
         model,
         arguments.model,

@@ -7,6 +7,7 @@ of its messages, so it stays in the cache long after its window was evicted.
 """
 
 from collections.abc import Generator, Iterator, Sequence
+from dataclasses import replace
 from hashlib import blake2b
 from itertools import accumulate
 from types import MappingProxyType
@@ -187,6 +188,8 @@ class Messages:
         self._given, self._settings, self._counts = given, settings, cache.counts
         self._added_bytes = 0
         self._counting_key = settings.counting_key()
+        # Identifiers are counted only when their message is removed (see `Plan.count_text`).
+        self._strategy = replace(settings.plan.strategy, identifiers=False)
 
     def __len__(self) -> int:
         return len(self._given)
@@ -231,7 +234,7 @@ class Messages:
         field, settings = f"messages[{given.position}]", self._settings
         try:
             message = read_message(given.json, field)
-            options = settings.model, settings.plan.strategy, settings.deferred
+            options = settings.model, self._strategy, settings.deferred
             return prepare_all([message], settings.tokenizer, False, *options)[0]
         except RecursionError:
             raise InvalidInputError(

@@ -12,6 +12,7 @@ docs/design/windows.md gives the reasons.
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -25,6 +26,7 @@ from context_windows.messages.parts import PartInfo
 from context_windows.window.identifiers import (
     JSON_CHARS_MAX,
     Found,
+    count_identifiers,
     find_identifiers,
     found_costs,
     in_text,
@@ -120,6 +122,10 @@ compaction, so that newer identifiers gradually displace it."""
 _WORD_BYTE = re.compile(rb"\w")
 
 
+CountText = Callable[[str], int]
+"""A function that returns the number of tokens in a string."""
+
+
 class ListRoom(NamedTuple):
     """The token limits for the message that lists identifiers and text saved from evicted messages.
     A limit of 0 disables that kind of entry."""
@@ -142,13 +148,17 @@ def without_lists(items: Sequence[Item]) -> list[Item]:
 
 
 def with_list(
-    before: Sequence[Item], after: Sequence[Item], room: ListRoom, analysis: Analysis
+    before: Sequence[Item],
+    after: Sequence[Item],
+    room: ListRoom,
+    analysis: Analysis,
+    count: CountText | None,
 ) -> list[Item]:
     """Return the compacted items `after`, plus a generated message that lists identifiers and text
     saved from the removed messages. No message is added if there is nothing to show.
 
     `before` contains the items before the compaction, including any previous list, whose entries
-    may be carried over. `analysis` must describe `after`.
+    may be carried over. `analysis` must describe `after`. For `count`, see `Plan.count_text`.
     """
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
@@ -158,14 +168,18 @@ def with_list(
     if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
         return _with_list_item(after, analysis, lists[0])
     old = [entry for item in lists for entry in item.entries]
-    entries = _renewed_entries(old, lost, after, room)
+    entries = _renewed_entries(old, lost, after, room, count and cache(count))
     if not any(entry.is_shown for entry in entries):
         return list(after)
     return _with_list_item(after, analysis, list_item(entries))
 
 
 def _renewed_entries(
-    old: Sequence[ListEntry], lost: Sequence[MessageItem], after: Sequence[Item], room: ListRoom
+    old: Sequence[ListEntry],
+    lost: Sequence[MessageItem],
+    after: Sequence[Item],
+    room: ListRoom,
+    count: CountText | None,
 ) -> tuple[ListEntry, ...]:
     """Choose the identifiers and text to save from removed messages. The candidates are the
     previously saved entries `old`, and the contents of the messages `lost`, which this compaction
@@ -182,7 +196,7 @@ def _renewed_entries(
         room = ListRoom(max(0, min(room.values, free_tokens)), 0)
     entries: tuple[ListEntry, ...] = ()
     if room.values:
-        values = _ranked([entry for entry in old if not entry.is_note], lost)
+        values = _ranked([entry for entry in old if not entry.is_note], lost, count)
         entries = _chosen(values, after, quotes, room.values)
     if room.notes:
         free_tokens = room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS
@@ -266,7 +280,9 @@ def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry
     return tuple([entry for entry in in_order if id(entry) in kept])
 
 
-def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListEntry]:
+def _ranked(
+    old: Sequence[ListEntry], lost: Sequence[MessageItem], count: CountText | None
+) -> list[ListEntry]:
     """Rank the identifiers that could be kept, most important first and without duplicates. They
     come from the previously saved entries `old`, and from the removed or edited messages `lost`."""
     weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
@@ -276,7 +292,7 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
     for item in sorted(_searched(lost, Item.is_results_alone), key=attrgetter("seq")):
         for part, info in zip(_parts(item), item.parts, strict=False):
             in_part = find_identifiers(part, item.role)
-            counted = _stored_costs(item, info, len(in_part))
+            counted = _identifier_costs(item, info, in_part, count)
             mentioned.update(_mentioned_values(part, item.role))
             for at, (found, weight) in enumerate(_weighed(in_part)):
                 if found.key in COUNTED_KINDS and not found.is_named:
@@ -299,11 +315,13 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
     return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
 
 
-def _stored_costs(item: MessageItem, info: PartInfo, identifier_count: int) -> bytes:
-    """Return the stored token counts of a part's identifiers, or no bytes if they are outdated:
-    counted by another tokenizer, or for the identifiers that an older release found."""
-    is_outdated = item.counts is not None or len(info.identifier_tokens) != 2 * identifier_count
-    return b"" if is_outdated else info.identifier_tokens
+def _identifier_costs(
+    item: MessageItem, info: PartInfo, found: Sequence[Found], count: CountText | None
+) -> bytes:
+    """Return the token counts of a part's identifiers, or no bytes if the stored counts are
+    outdated: counted by another tokenizer, or for the identifiers that an older release found."""
+    costs = count_identifiers(found, count) if count else info.identifier_tokens
+    return b"" if item.counts is not None or len(costs) != 2 * len(found) else costs
 
 
 def _mentioned_values(part: Mapping[str, Any], role: str) -> list[str]:

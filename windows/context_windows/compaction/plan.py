@@ -23,6 +23,7 @@ from context_windows.compaction.list_builder import (
     QUOTES_SHARE,
     VALUES_SHARE,
     VALUES_TOKENS_MAX,
+    CountText,
     ListRoom,
     with_list,
     without_lists,
@@ -180,6 +181,9 @@ class Plan:
     """The tokens of the generated message that lists details from evicted messages. A compaction
     takes that message out of the window while it runs, and remembers its size here. 0 at all other
     times."""
+    count_text: CountText | None = field(default=None, compare=False)
+    """Counts the tokens of identifiers when their messages are removed. A node leaves this None and
+    stores the counts with each message, because its replicas must compact without a tokenizer."""
 
     def room(self, window: Window) -> int:
         """Return the tokens available for ordinary messages: the budget minus the system and pinned
@@ -380,7 +384,7 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     if strategy.is_auto:
         list_max = min(sizes.values + quotes, max(2 * free // 3, kept))
         sizes = ListRoom(sizes.values, list_max, quotes)
-    items = with_list(before, window.items, sizes, plan.analyse(window))
+    items = with_list(before, window.items, sizes, plan.analyse(window), plan.count_text)
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
 

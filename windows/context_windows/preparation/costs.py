@@ -4,7 +4,7 @@ A message is counted both complete and in every shortened form that compaction m
 """
 
 from collections.abc import Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from types import MappingProxyType
 from typing import Any
 
@@ -40,7 +40,7 @@ from context_windows.models.catalog import Model
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.preparation.tool_hints import LIST_HINT, has_history_tools
-from context_windows.window.identifiers import count_identifiers
+from context_windows.window.identifiers import count_identifiers, find_identifiers
 from context_windows.window.items import (
     MESSAGE_OVERHEAD_TOKENS,
     FileRef,
@@ -187,11 +187,13 @@ def _with_files(prepared: PreparedMessage, file_key: str) -> PreparedMessage:
 def _with_list_costs(
     prepared: PreparedMessage, message: NewMessage, tokenizer: str, strategy: Strategy
 ) -> PreparedMessage:
-    count, role = partial(tokens.count_text, tokenizer), message.role
+    count, role = cache(partial(tokens.count_text, tokenizer)), message.role  # Labels repeat.
     parts = [
         msgspec.structs.replace(
             info,
-            identifier_tokens=count_identifiers(part, role, count) if strategy.identifiers else b"",
+            identifier_tokens=count_identifiers(find_identifiers(part, role), count)
+            if strategy.identifiers
+            else b"",
             sentence_tokens=count_sentences(part, role, count) if strategy.notes else b"",
         )
         for part, info in zip(message.parts, prepared.parts, strict=True)

@@ -12,8 +12,7 @@ contains no line break, no markup and at most three words; the time to search a 
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -132,15 +131,14 @@ def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
     return list(found)
 
 
-def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
-    """Count the tokens of each identifier (id, path, URL and so on) in a message part, so that
+def count_identifiers(found: Iterable[Found], count: Callable[[str], int]) -> bytes:
+    """Count the tokens of the identifiers (ids, paths, URLs and so on) of a message part, so that
     compaction can later list the identifiers without running a tokenizer.
 
     Returns two bytes per identifier: the token counts of its label and of its value, or 0 for a
     count above 255. `count` returns the number of tokens in a string.
     """
-    count = cache(count)  # Keys repeat.
-    pairs = [count_pair(each.key, each.value, count) for each in find_identifiers(part, role)]
+    pairs = [count_pair(each.key, each.value, count) for each in found]
     return bytes([cost if cost < 256 else 0 for pair in pairs for cost in pair])
 
 
