@@ -35,7 +35,7 @@ bench-logs: setup ## Replay all long logs of real coding agents in a clone of en
 bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, recall across chats, profiles or search (ARGS=notes, across, profiles or queries); --help names the DATA
 	$(BIN)/python bench/recall/$(call part,recall,notes across profiles queries)
 
-bench-gateway: setup ## Compare the CPU time and the first token of a response with agentic-api and OGX (4 min), or that of a long history with another commit (ARGS="history --ref COMMIT"; 3 min; DATA=FILE), or fill the context of a real llama-server (ARGS=limits, 2 min), or run real apps through the gateway (ARGS=apps, 10 min; ARGS="apps pi aider"), or count the prompt tokens that Ollama computes with and without it (ARGS=ollama; 1 min)
+bench-gateway: setup ## Compare the CPU time and the first token of a response with agentic-api and OGX (4 min), or that of many long chats, also in the library, with another commit (ARGS="history --ref COMMIT"; 4 min; DATA=FILE), or fill the context of a real llama-server (ARGS=limits, 2 min), or run real apps through the gateway (ARGS=apps, 10 min; ARGS="apps pi aider"), or count the prompt tokens that Ollama computes with and without it (ARGS=ollama; 1 min)
 	$(BIN)/python bench/peers/$(if $(filter apps,$(firstword $(ARGS))),apps/run_apps.py $(wordlist 2,$(words $(ARGS)),$(ARGS)),gateways/$(call part,compare_gateways,history limits ollama))
 
 bench-acceptance: setup ## Give the windows of many conversations to the SDKs of all providers (2 min; all with ARGS="--full": 30 min)

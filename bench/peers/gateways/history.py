@@ -1,182 +1,214 @@
-"""`make bench NAME=gateway ARGS="history --ref COMMIT"`: the CPU time of a request that carries a
-history of 100,000 tokens and extends the last one, beside another commit.
+"""`make bench NAME=gateway ARGS="history --ref COMMIT"`: the CPU time of the gateway and of the
+library with many long chats, beside another commit.
 
-The model plays the answers of recorded conversations, with their calls, and the client adds the
-recorded questions and results. Each version has a gateway and a node, and both are counted. The
-figures are the medians of rounds that alternate between the versions. The other commit is asked by
-the Responses API only, with `store: false` in place of Chat Completions.
+The chats are real conversations, joined to 100,000 tokens: about 1,000 messages of tau-bench, or
+with `--coding` about 200 from the logs of coding agents. No two chats share a message. They take
+turns, and each turn adds one answer with the messages that follow it. The two versions get each
+request one after the other. The figures are means, so that compactions count too.
 """
 
 import argparse
 import json
-import statistics
+import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from itertools import count, groupby
+from itertools import cycle, product
 from pathlib import Path
+from statistics import mean
 from typing import Any
 
 import httpx
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "cluster"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "windows"))
 
 from versions import set_up  # isort: split
 
-from context_windows import convert
-from context_windows import count as count_tokens
-from processes import OUR_COMMAND, Server, node_server, server, threads_cpu_s
-from support.formats.datasets import SAMPLE, read_conversations
+from context_windows import convert, count
+from context_windows.readers.files import open_conversations
+from demo import real_logs
+from processes import OUR_COMMAND, Server, server, threads_cpu_s
+from support.formats.datasets import read_conversations, tau_bench
 
 Json = dict[str, Any]
-Step = tuple[list[Json], Json]
-"""A question or the results of calls, and the model's answer."""
+Log = list[tuple[Json, int]]
+"""The messages of a conversation in OpenAI's format, each with its tokens."""
+Side = Callable[[int, list[Json]], float]
+"""Adds messages to the chat with this number in one version, and returns the CPU time."""
 
-MODEL, TOKENS = "qwen3", 100_000
-WARM_STEPS, ROUND_STEPS = 130, 10
-"""A chat that is older than the gateway waits for an anchor, here at most 128 answers."""
-ROWS = {
-    "Responses, `store: false`": ("unstored", "unstored"),
-    "Chat Completions, recorded": ("chat", "unstored"),
-    "Responses, `store: true`, with our ids": ("stored", "stored"),
-}
-"""The fronts of this checkout, and of the other commit."""
+MODEL, CHAT_TOKENS, LIMIT_TOKENS = "gpt-5.2", 100_000, 32_768
+SAMPLED_TURNS = 20
+"""The other commit's library gets only the first turns of a round, because they may be slow."""
+TOOLS = [{"type": "function", "function": {"name": "run", "parameters": {"type": "object"}}}]
+"""Without a tool, older gateways would use the strategy `last_n`."""
 
 
 class Chat:
-    """One app that sends its whole history. `servers` are a gateway and its node."""
+    """An endless chat. `history` has the messages so far, and ends before an answer."""
 
-    def __init__(
-        self, front: str, servers: Sequence[Server], model: Server, steps: list[Step], start: int
-    ) -> None:
-        self._front, self._servers, self._model = front, servers, model
-        self._steps, self._history = iter(steps[start:]), self._in_format(_messages(steps[:start]))
-        names = {call["function"]["name"] for _, one in steps for call in one.get("tool_calls", ())}
-        tools = [{"name": name, "parameters": {"type": "object"}} for name in sorted(names)]
-        self._tools = [
-            {"type": "function", **({"function": each} if front == "chat" else each)}
-            for each in tools
-        ]
-        self._calls: list[str] = []
-        """The ids that the gateway has given to the calls of the last answer."""
+    def __init__(self, logs: Sequence[Log], number: int, tokens: int = CHAT_TOKENS) -> None:
+        self.number, self.history = number, list[Json]()
+        self._rest = _endless(logs, number)
+        self._next, self._tokens = next(self._rest), 0
+        while self._tokens < tokens:
+            self.extend()
 
-    def cpu_s(self, http: httpx.Client, steps: int) -> float:
-        """The CPU time of each of so many steps."""
-        before_s = sum(threads_cpu_s(each.process.pid) for each in self._servers)
-        for _ in range(steps):
-            self._step(http, *next(self._steps))
-        time.sleep(0.3)  # Recordings, and the node's writes to its database.
-        cpu_s = sum(threads_cpu_s(each.process.pid) for each in self._servers) - before_s
-        sent_bytes = http.get(f"{self._model.url}/size").json()
-        assert sent_bytes > 3 * TOKENS, f"The model got only {sent_bytes} bytes."
-        return cpu_s / steps
-
-    def _step(self, http: httpx.Client, asked: list[Json], answer: Json) -> None:
-        http.post(f"{self._model.url}/next", json=answer)
-        url, body = self._servers[0].url, {"model": MODEL, "stream": True, "tools": self._tools}
-        if self._front == "chat":
-            body["messages"] = self._history + asked
-            http.post(f"{url}/v1/chat/completions", json=body).raise_for_status()
-            self._history += [*asked, answer]
-            return
-        for each in asked:
-            if each["role"] == "tool":
-                result = {"call_id": self._calls.pop(0), "output": each["content"]}
-                self._history.append({"type": "function_call_output", **result})
-            else:
-                self._history.append(each)
-        body |= {"input": self._history, "store": self._front == "stored"}
-        text = http.post(f"{url}/v1/responses", json=body).text
-        assert "response.completed" in text, text
-        last = json.loads([line for line in text.splitlines() if line[:7] == "data: {"][-1][6:])
-        self._history += (output := last["response"]["output"])
-        self._calls = [item["call_id"] for item in output if "call_id" in item]
-
-    def _in_format(self, messages: list[Json]) -> list[Json]:
-        is_chat = self._front == "chat"
-        return messages if is_chat else convert(messages, format="openai-responses").messages
+    def extend(self) -> list[Json]:
+        """Add the next answer and the messages that follow it. Returns the new messages."""
+        new: list[Json] = []
+        while not new or not (self._next[0]["role"] == "assistant" != new[-1]["role"]):
+            (message, tokens), self._next = self._next, next(self._rest)
+            new.append(message)
+            self._tokens += tokens
+        self.history += new
+        return new
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--ref", default="HEAD", help="the commit to compare with")
-    parser.add_argument("--data", type=Path, default=SAMPLE, help="conversations as JSON lines")
-    parser.add_argument("--rounds", type=int, default=6)
+    parser.add_argument("--data", type=Path, help="make passes DATA; by default tau-bench")
+    parser.add_argument("--coding", action="store_true", help="use the logs of `make demo`")
+    parser.add_argument("--only", choices=("gateway", "library"))
+    parser.add_argument("--chats", type=int, default=10, help="the gateway's number of chats")
     options = parser.parse_args()
-    steps, start = recorded_steps(options.data, WARM_STEPS + options.rounds * ROUND_STEPS)
-    with tempfile.TemporaryDirectory() as home, ExitStack() as stack:
-        words = [sys.executable, str(Path(__file__).with_name("instant_model.py"))]
-        model, versions = stack.enter_context(server(words, "/health")), []
-        for name, command in (("this", OUR_COMMAND), ("other", set_up(options.ref))):
-            node = node_server(Path(home, name), "--log-level", "warning", command=command)
-            store = stack.enter_context(node)
-            words = [str(command), "gateway", "--url", store.url, "--upstream", model.url]
-            versions.append([stack.enter_context(server(words, "/health/live")), store])
-        http = stack.enter_context(httpx.Client(timeout=120, trust_env=False))
-        print(f"| request | this | {options.ref} | ratio [min, max] |\n" + "| --- " * 4 + "|")
-        for row, fronts in ROWS.items():
-            chats = [
-                Chat(*each, model, steps, start) for each in zip(fronts, versions, strict=True)
-            ]
-            for chat in chats:
-                chat.cpu_s(http, WARM_STEPS)
-            recorded = count_recorded(http, versions[0][0])
-            rounds = [
-                [one.cpu_s(http, ROUND_STEPS) for one in chats] for _ in range(options.rounds)
-            ]
-            recorded = count_recorded(http, versions[0][0]) - recorded
-            assert recorded == (fronts[0] == "chat") * options.rounds * ROUND_STEPS, recorded
-            ours_ms, theirs_ms = (1e3 * statistics.median(at) for at in zip(*rounds, strict=True))
-            ratios = [ours / theirs for ours, theirs in rounds]
-            print(
-                f"| {row} | {ours_ms:.1f} ms | {theirs_ms:.1f} ms |"
-                f" {statistics.median(ratios):.2f} [{min(ratios):.2f}, {max(ratios):.2f}] |",
-                flush=True,
-            )
+    if options.coding:
+        logs = [*map(_counted, _coding_logs())]
+    else:
+        logs = [_counted(at["messages"]) for at in read_conversations(options.data or tau_bench())]
+    commands = OUR_COMMAND, set_up(options.ref)
+    print(f"| CPU time | this | {options.ref} | ratio |\n" + "| --- " * 4 + "|")
+    if options.only != "library":
+        with ExitStack() as stack:
+            compare_gateways(stack, commands, logs, options.chats)
+    if options.only != "gateway":
+        with ExitStack() as stack:
+            compare_libraries(stack, commands, logs)
 
 
-def recorded_steps(data: Path, later: int) -> tuple[list[Step], int]:
-    """The steps of a chat, and the position of a question that `later` steps follow. It has
-    `TOKENS` after about `WARM_STEPS` of them."""
-    steps, tokens, endless = list[Step](), 0, _endless(read_conversations(data))
-    while tokens < TOKENS:
-        steps.append(next(endless))
-        tokens += count_tokens(_messages(steps[-1:]), model=MODEL)
-    start = len(steps) - WARM_STEPS
-    while steps[start][0][0]["role"] != "user":
-        start += 1
-    return steps + [next(endless) for _ in range(later)], start
+def compare_gateways(
+    stack: ExitStack, commands: Sequence[Path], logs: Sequence[Log], chat_count: int
+) -> None:
+    words = [sys.executable, str(Path(__file__).with_name("instant_model.py"))]
+    model = stack.enter_context(server(words, "/health"))
+    words = ["gateway", "--upstream", model.url, "--memory-mib", "256"]
+    words += ["--context-tokens", str(LIMIT_TOKENS)]
+    gateways = [stack.enter_context(server([str(at), *words], "/health/live")) for at in commands]
+    http = stack.enter_context(httpx.Client(timeout=120, trust_env=False))
+    background = stack.enter_context(ThreadPoolExecutor(1))
+
+    def ask(gateway: Server, chat: Chat) -> float:
+        body = {"model": MODEL, "stream": True, "tools": TOOLS, "messages": chat.history}
+        request = http.build_request("POST", f"{gateway.url}/v1/chat/completions", json=body)
+        before_s = threads_cpu_s(gateway.process.pid)
+        response = http.send(request).raise_for_status()
+        assert "Contextstore-Window-Tokens" in response.headers, "The request was not fitted."
+        return threads_cpu_s(gateway.process.pid) - before_s
+
+    def turn(chat: Chat) -> list[float]:
+        chat.extend()
+        return [ask(gateway, chat) for gateway in gateways]
+
+    def wait(gateway: Server, warm: Chat, new: Chat) -> float:
+        """The CPU time that the gateway spends on `new` while it serves `warm`."""
+        ask(gateway, warm)
+        alone_s, before_s = ask(gateway, warm), threads_cpu_s(gateway.process.pid)
+        first = background.submit(ask, gateway, new)
+        while threads_cpu_s(gateway.process.pid) < before_s + 0.05 and not first.done():
+            time.sleep(0.002)
+        beside_s = ask(gateway, warm)
+        first.result()
+        return beside_s - alone_s
+
+    chats = [Chat(logs, number) for number in range(chat_count)]
+    turns = [turn(chat) for chat in 3 * chats][chat_count:]
+    report(f"gateway: a turn among {chat_count} chats, with 256 MiB", *zip(*turns, strict=True))
+    pairs = [(chat, Chat(logs, chat.number + chat_count, 2 * CHAT_TOKENS)) for chat in chats[:4]]
+    waits = [[wait(gateway, *pair) for gateway in gateways] for pair in pairs]
+    row = "gateway: a warm request's wait behind a first one of 200,000 tokens"
+    report(row, *zip(*waits, strict=True))
 
 
-def _endless(conversations: list[Json]) -> Iterator[Step]:
-    """Each conversation up to its last answer in words. No two messages are equal."""
-    numbers = count()
-    for turn in count():
-        said = [
-            {name: value for name, value in each.items() if value is not None and name != "name"}
-            for each in conversations[turn % len(conversations)]["messages"]
-            if each["role"] != "system"
-        ]
-        while said[-1]["role"] != "assistant" or said[-1].get("tool_calls"):
-            said.pop()
-        for each in said:
-            if each["role"] != "tool" and each.get("content"):
-                each["content"] += f" ({next(numbers)})"
-        runs = [[*run] for _, run in groupby(said, lambda each: each["role"] == "assistant")]
-        yield from (
-            (asked, answer[-1]) for asked, answer in zip(runs[::2], runs[1::2], strict=True)
-        )
+def compare_libraries(stack: ExitStack, commands: Sequence[Path], logs: Sequence[Log]) -> None:
+    ours, theirs = (_library(stack, command) for command in commands)
+    chats = [Chat(logs, number) for number in range(200)]
+    for call in ours, theirs:
+        call(-1, chats[0].history[:1])  # This loads the vocabulary.
+    firsts = [[call(at.number, at.history) for call in (ours, theirs)] for at in chats[:80]]
+    report("library: a first call", *zip(*firsts, strict=True))
+    ours_s, theirs_s = _turns(chats[:80], ours, theirs)
+    report("library: a turn among 80 chats", ours_s, theirs_s)
+    # If the other commit already misses its cache, more chats would take minutes to show the same.
+    others = [] if mean(theirs_s) > mean(first for _, first in firsts) / 2 else [theirs]
+    for chat, call in product(chats[80:], [ours, *others]):
+        call(chat.number, chat.history)
+    ours_s, later_s = _turns(chats, ours, *others)
+    report("library: a turn among 200 chats", ours_s, later_s or theirs_s)
 
 
-def _messages(steps: Sequence[Step]) -> list[Json]:
-    return [message for asked, answer in steps for message in (*asked, answer)]
+def report(row: str, ours_s: Sequence[float], theirs_s: Sequence[float]) -> None:
+    ours, theirs = 1e3 * mean(ours_s), 1e3 * mean(theirs_s)
+    print(f"| {row} | {ours:.1f} ms | {theirs:.1f} ms | {ours / theirs:.3f} |", flush=True)
 
 
-def count_recorded(http: httpx.Client, gateway: Server) -> int:
-    text = http.get(f"{gateway.url}/metrics").text
-    return int(float(text.partition('recordings_total{outcome="ok"} ')[2].split()[0]))
+def _coding_logs() -> Iterator[list[Json]]:
+    for file in real_logs(None):
+        with open_conversations(str(file)) as entries:
+            if (entry := entries.next()) and entry.conversation:
+                yield convert(entry.conversation.messages, format="openai").messages
+
+
+def _counted(messages: Sequence[Json]) -> Log:
+    """Return the messages without system messages, each with its tokens."""
+    said = [each for each in messages if each["role"] not in ("system", "developer")]
+    opening = count([], model=MODEL)
+    return [(each, count([each], model=MODEL) - opening) for each in said]
+
+
+def _endless(logs: Sequence[Log], number: int) -> Iterator[tuple[Json, int]]:
+    """Yield the logs' messages in a cycle, with texts and call ids that only this chat has."""
+    start = number % len(logs)
+    for round, log in enumerate(cycle([*logs[start:], *logs[:start]])):
+        tag = f"{number}_{round}"
+        for message, tokens in log:
+            own = dict(message)
+            if "tool_call_id" in own:
+                own["tool_call_id"] += tag
+            elif isinstance(own.get("content"), str):
+                own["content"] += f" ({tag})"
+            if calls := own.get("tool_calls"):
+                own["tool_calls"] = [call | {"id": call["id"] + tag} for call in calls]
+            yield own, tokens
+
+
+def _turns(
+    chats: Sequence[Chat], ours: Side, theirs: Side | None = None
+) -> tuple[list[float], list[float]]:
+    ours_s, theirs_s = [], []
+    for chat in chats:
+        ours_s.append(ours(chat.number, new := chat.extend()))
+        if theirs and chat.number < SAMPLED_TURNS:
+            theirs_s.append(theirs(chat.number, new))
+    return ours_s, theirs_s
+
+
+def _library(stack: ExitStack, command: Path) -> Side:
+    """Start the library of the version that has this `contextstore` command."""
+    words = [command.with_name("python"), Path(__file__).with_name("timed_fit.py")]
+    pipe = subprocess.PIPE
+    process = stack.enter_context(subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True))
+    # `agent` is now an alias of the default strategy.
+    arguments = {"model": MODEL, "budget": LIMIT_TOKENS, "format": "openai", "policy": "agent"}
+
+    def call(number: int, messages: list[Json]) -> float:
+        assert process.stdin and process.stdout
+        print(json.dumps([number, messages, arguments]), file=process.stdin, flush=True)
+        return float(process.stdout.readline())
+
+    return call
 
 
 if __name__ == "__main__":

@@ -1,6 +1,5 @@
 """A model's server that answers at once, in Chat Completions and in Responses. `/size` has the
-bytes of the last request, so a benchmark can check that it had the whole history. A message
-that is posted to `/next` is the next answer in Chat Completions."""
+bytes of the last request, so a benchmark can check that it had the whole history."""
 
 import json
 import sys
@@ -12,7 +11,6 @@ from aiohttp import web
 
 WORDS = ["Your", " flight", " leaves", " at", " nine", " from", " gate", " four", "."]
 sizes = [0]
-plays: list[dict[str, Any]] = []
 
 
 async def stream(request: web.Request, events: Iterable[dict[str, Any]]) -> web.StreamResponse:
@@ -34,12 +32,7 @@ async def complete(request: web.Request) -> web.StreamResponse:
         "model": "qwen3",
     }
     choices: list[dict[str, Any]] = [{"delta": {"role": "assistant", "content": w}} for w in WORDS]
-    calls = []
-    if plays:
-        played = plays.pop()
-        calls = [{**call, "index": at} for at, call in enumerate(played.get("tool_calls", ()))]
-        choices = [{"delta": {**played, "tool_calls": calls}}]
-    choices.append({"delta": {}, "finish_reason": "tool_calls" if calls else "stop"})
+    choices.append({"delta": {}, "finish_reason": "stop"})
     usage = {"prompt_tokens": 1, "completion_tokens": 9, "total_tokens": 10}
     chunks = [
         {**head, "choices": [{"index": 0, "finish_reason": None, **each}]} for each in choices
@@ -71,11 +64,6 @@ async def respond(request: web.Request) -> web.StreamResponse:
     return await stream(request, numbered)
 
 
-async def play(request: web.Request) -> web.Response:
-    plays.append(await request.json())
-    return web.Response()
-
-
 async def describe(request: web.Request) -> web.Response:
     model = {"id": "qwen3", "object": "model", "created": 1, "owned_by": "vllm"}
     listed = {"object": "list", "data": [{**model, "max_model_len": 262_144}]}
@@ -86,5 +74,4 @@ if __name__ == "__main__":
     app = web.Application(client_max_size=64 << 20)
     app.add_routes([web.post("/v1/chat/completions", complete), web.post("/v1/responses", respond)])
     app.add_routes([web.get(path, describe) for path in ("/v1/models", "/health", "/size")])
-    app.add_routes([web.post("/next", play)])
     web.run_app(app, host="127.0.0.1", port=int(sys.argv[-1]), print=None, access_log=None)
