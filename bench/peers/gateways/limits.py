@@ -106,7 +106,7 @@ def prompt_tokens(gateway: Gateway, case: Case) -> Iterator[int]:
         if case.front == "chat":
             yield gateway.chat(history, **body).raise_for_status().json()["usage"]["prompt_tokens"]
         elif case.front == "unstored":
-            yield gateway.ask(history, store=False, **body)["usage"]["input_tokens"]
+            yield gateway.ask(history, None, store=False, **body)["usage"]["input_tokens"]
         else:
             previous = gateway.ask(history[-1:], previous, **body)
             yield previous["usage"]["input_tokens"]
