@@ -150,9 +150,9 @@ def _with_history_results(
         for block in message["content"]:
             if block["type"] == "tool_use" and block["name"] in HISTORY_TOOL_NAMES:
                 so_far.update(repr(block).encode())  # A message may have several calls.
-                if (result := cache.get(so_far.digest())) is None:
+                if (result := cache.windows.get(so_far.digest())) is None:
                     result = HistoryTools(answered).call(block["name"], block["input"])
-                    cache.put(so_far.digest(), result, sys.getsizeof(result))
+                    cache.windows.put(so_far.digest(), result, sys.getsizeof(result))
                 results[block["id"]] = result
             if block["type"] == "tool_result" and block["tool_use_id"] in results:
                 result = results.pop(block["tool_use_id"])
