@@ -126,7 +126,7 @@ class Completion:
         if self._services.settings.truncation == "disabled":
             return limits, self._as_prompt({})
         request, fitter, self._limits = self._request, self._services.fitter, limits
-        tokens_max = self._services.settings.context_tokens
+        cuts_silently = self._services.upstream.cuts_silently
         given = {"model": request.model, "instructions": None, "tools": request.tools}
         request_fitter = RequestFitter(fitter, self._named, request.messages, given)
         try:
@@ -134,7 +134,7 @@ class Completion:
             if request.messages[-1].get("role") == "user":
                 check_files(window)
         except ApiError as error:
-            if isinstance(error, Overflow) and tokens_max:
+            if isinstance(error, Overflow) and cuts_silently:
                 raise
             # Send the request unchanged. The model server may understand the format, be able to
             # read the file, or accept more than the budget.
@@ -142,8 +142,7 @@ class Completion:
             return limits, self._as_prompt({})
         if request_fitter.lacks_question(window):
             raise Overflow("Shorten the last message.", limits.limit)
-        # `--context-tokens` is set for servers that truncate silently, so enforce it here.
-        if tokens_max and limits.is_exceeded_by(window.used_tokens):
+        if cuts_silently and limits.is_exceeded_by(window.used_tokens):
             raise Overflow("Shorten the system prompt or the tools.", limits.limit)
         messages, images = await fitter.within(limits, window.messages, request.model)
         ceilings = {

@@ -332,8 +332,7 @@ class ResponseHandler:
         is_summary = not request.names_stored and self._request_fitter(request.items).is_summary
         if self._has_cut_question(window) and not is_summary:
             raise Overflow("Shorten the last message.", limits.limit)
-        # `--context-tokens` is set for servers that truncate silently, so enforce it here.
-        if self._settings.context_tokens and limits.is_exceeded_by(window.used_tokens):
+        if self._services.upstream.cuts_silently and limits.is_exceeded_by(window.used_tokens):
             raise Overflow('Send less, or use truncation "auto".', limits.limit)
         within = self._services.fitter.within
         messages, images = await within(limits, window.messages, request.model)

@@ -129,7 +129,9 @@ def test_neither_a_long_chat_nor_another_key_pushes_out_what_was_learned(
     monkeypatch: pytest.MonkeyPatch,
 ):
     monkeypatch.setattr(limits, "LEARNED_MAX", 6)
-    server: Any = SimpleNamespace(limit=lambda *_: asyncio.sleep(0, 4_000), is_strict=True)
+    server: Any = SimpleNamespace(
+        limit=lambda *_: asyncio.sleep(0, 4_000), is_strict=True, cuts_silently=False
+    )
     tracker = limits.LimitTracker(server, CallQueue(1), None)
 
     async def ratio(key: str, chat: int, turns: int) -> float:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from support.gateway.gateways import Gateway, running_gateway, user
+from support.gateway.gateways import Gateway, error_of, running_gateway, user
 from support.gateway.model_server import Json
 from support.gateway.plain_server import PlainServer, Response, as_json, running_plain_server
 
@@ -73,3 +73,8 @@ def test_an_unknown_model_is_left_to_the_server(gateway: Gateway, server: PlainS
     server.posts.clear()
     gateway.chat(LONG, model="unknown")
     assert [each.target for each in server.posts] == ["/v1/chat/completions"]
+
+
+def test_a_system_prompt_that_ollama_would_cut_is_refused(gateway: Gateway) -> None:
+    messages = [{"role": "system", "content": "word " * 2_000}, user("And now?")]
+    assert error_of(gateway.chat(messages, model="cold")) == (400, "context_length_exceeded")
