@@ -134,6 +134,15 @@ def test_mistakes_and_warnings_reach_the_user(chat_id: str) -> None:
         ask(agent, chat_id, [HumanMessage("Hello")])
 
 
+def test_a_conversation_that_openai_keeps_is_rejected(chat_id: str) -> None:
+    class Stored(Model):
+        use_previous_response_id: bool = True
+
+    agent = create_agent(Stored(), middleware=[WindowMiddleware(budget=2_000)])
+    with pytest.raises(InvalidInputError, match="Remove use_previous_response_id"):
+        ask(agent, chat_id, [HumanMessage("Hello")])
+
+
 def test_the_store_shows_one_chat_with_its_usage_and_settings(store: Store, chat_id: str) -> None:
     model = Model(answer=lambda _: AIMessage("Yes.", usage_metadata=USAGE))
     window, saver = ContextStoreWindow(store), ContextStoreSaver(store)

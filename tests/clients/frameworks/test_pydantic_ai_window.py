@@ -119,3 +119,10 @@ def test_an_invalid_option_fails_at_once(options: Any) -> None:
 def test_fit_names_the_capability_for_these_messages() -> None:
     with pytest.raises(InvalidInputError, match="WindowCapability"):
         fit(steps(1), model="gpt-5.2")
+
+
+async def test_a_conversation_that_openai_keeps_is_rejected() -> None:
+    agent = Agent(Scripted().model, capabilities=[WindowCapability(budget=500)])
+    settings: Any = {"openai_previous_response_id": "auto"}
+    with pytest.raises(InvalidInputError, match="Remove openai_previous_response_id"):
+        await agent.run("Hello", model_settings=settings)

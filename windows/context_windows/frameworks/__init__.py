@@ -8,6 +8,11 @@ from typing import TypedDict
 
 from context_windows import Cache, ModelProfile, Policy, Tokenizer, fit
 
+NEEDS_WHOLE_HISTORY = (
+    "A window needs the whole conversation in each request, so it cannot be used while OpenAI keeps"
+    " the conversation. Remove {}, or use no window."
+)
+
 
 class MiddlewareOptions(TypedDict, total=False):
     """The arguments of `fit` that a middleware takes. It gets the others from each call."""

@@ -14,8 +14,8 @@ from langchain_core.runnables.config import run_in_executor
 from langchain_core.tools import BaseTool, StructuredTool
 from langchain_core.utils.function_calling import convert_to_openai_tool
 
-from context_windows import FittedWindow, HistoryTools, fit
-from context_windows.frameworks import MiddlewareOptions, check_options
+from context_windows import FittedWindow, HistoryTools, InvalidInputError, fit
+from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
 
 
 class WindowMiddleware(AgentMiddleware):
@@ -62,6 +62,9 @@ class WindowMiddleware(AgentMiddleware):
         return await handler(self._with_window(request, window))
 
     def _fit(self, request: ModelRequest) -> FittedWindow[Any]:
+        if getattr(request.model, "use_previous_response_id", False):
+            message = NEEDS_WHOLE_HISTORY.format("use_previous_response_id")
+            raise InvalidInputError(message, field="model")
         options = self._options.copy()
         if "cache_control" in request.model_settings:
             # LangChain's caching middleware has set breakpoints, and Claude accepts only four.

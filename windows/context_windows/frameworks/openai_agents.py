@@ -26,7 +26,7 @@ from agents.tool_context import ToolContext
 from anyio import to_thread
 
 from context_windows import FittedWindow, HistoryTools, fit
-from context_windows.frameworks import MiddlewareOptions, check_options
+from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
 from context_windows.frameworks._parts import Json, fit_parts, profile_of
 
 _CHAT_ID = "__fake_id__"
@@ -75,6 +75,9 @@ class WindowFilter:
 
     async def __call__(self, call: CallModelData[Any]) -> ModelInputData:
         """Return the window of one call's input."""
+        if _lacks_its_calls(call.model_data.input):
+            settings = "previous_response_id, auto_previous_response_id and conversation_id"
+            raise UserError(NEEDS_WHOLE_HISTORY.format(settings))
         groups = _grouped(call.model_data.input)
         messages = [_message_for_fit(group) for group in groups]
         _history.set(messages)
@@ -145,6 +148,12 @@ def _tool_key(tool: Any) -> object:
     if isinstance(tool, Handoff):
         return tool.tool_name
     return tool.qualified_name if isinstance(tool, FunctionTool) else id(tool)
+
+
+def _lacks_its_calls(items: Sequence[Json]) -> bool:
+    """Whether the input is only tool results, as when OpenAI keeps the conversation. The SDK does
+    not show that setting to a filter, and a window would drop these results."""
+    return bool(items) and all(str(item.get("type")).endswith("_output") for item in items)
 
 
 def _is_from_chat_model(items: Sequence[Json]) -> bool:

@@ -19,8 +19,8 @@ from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.models import ModelRequestContext, ModelRequestParameters
 from pydantic_core import to_jsonable_python
 
-from context_windows import FittedWindow, HistoryTools
-from context_windows.frameworks import MiddlewareOptions, check_options
+from context_windows import FittedWindow, HistoryTools, InvalidInputError
+from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
 from context_windows.frameworks._parts import Json, fit_parts
 
 _AT = "at"
@@ -70,12 +70,15 @@ class WindowCapability(AbstractCapability[Any]):
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
         """Replace the messages of one attempt by their window."""
+        settings = request_context.model_settings or {}
+        all_settings = {**(request_context.model.settings or {}), **settings}
+        for name in ("openai_previous_response_id", "openai_conversation_id"):
+            if all_settings.get(name):
+                raise InvalidInputError(NEEDS_WHOLE_HISTORY.format(name), field="model_settings")
         window, messages = await to_thread.run_sync(self._fit, request_context)
         if self._on_window:
             self._on_window(window)
-        settings = request_context.model_settings or {}
-        is_set = "cache" in settings or "cache" in (request_context.model.settings or {})
-        if self._options.get("cache_marks", True) and not is_set:
+        if self._options.get("cache_marks", True) and "cache" not in all_settings:
             settings = {**settings, "cache": True}
         return replace(request_context, messages=messages, model_settings=settings)
 
