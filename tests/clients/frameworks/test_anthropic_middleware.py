@@ -95,6 +95,16 @@ def test_a_search_runs_once_and_only_for_its_own_conversation(
     assert len(calls) == 2
 
 
+def test_an_apps_tool_with_the_name_of_a_history_tool_is_rejected() -> None:
+    client, bodies = client_with(budget=3000, history_tools=True)
+    ours: Any = HistoryTools.definitions("anthropic")
+    client.messages.create(messages=HISTORY, tools=ours, **SETTINGS)
+    mail: Any = {"name": "read_message", "input_schema": {"type": "object"}}
+    with pytest.raises(InvalidInputError, match="Rename your tool"):
+        client.messages.create(messages=HISTORY, tools=[mail], **SETTINGS)
+    assert [len(body["tools"]) for body in bodies] == [2]
+
+
 def test_a_thread_is_rejected_with_the_remedy() -> None:
     client, bodies = client_with(budget=3000)
     with pytest.raises(BadRequestError, match="Send all messages"):

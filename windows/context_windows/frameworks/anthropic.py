@@ -19,6 +19,7 @@ from context_windows import (
     Cache,
     FittedWindow,
     HistoryTools,
+    InvalidInputError,
     fit,
 )
 from context_windows.frameworks import MiddlewareOptions, check_options
@@ -124,10 +125,18 @@ def _thread_error(request: APIRequest) -> BadRequestError:
 
 
 def _with_history_tools(tools: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Add the definitions of the history tools, unless the request already has them."""
-    names = {tool.get("name") for tool in tools}
-    ours = HistoryTools.definitions("anthropic")
-    return [*tools, *(tool for tool in ours if tool["name"] not in names)]
+    """Add the definitions of the history tools, unless the request already has them. Raises
+    `InvalidInputError` if another tool has the name of one, since its results would be replaced."""
+    by_name, missing = {tool.get("name"): tool for tool in tools}, []
+    for ours in HistoryTools.definitions("anthropic"):
+        if (given := by_name.get(ours["name"])) is None:
+            missing.append(ours)
+        elif given.get("input_schema") != ours["input_schema"]:
+            raise InvalidInputError(
+                f"With history_tools=True, the name {ours['name']!r} is taken. Rename your tool.",
+                field="tools",
+            )
+    return [*tools, *missing]
 
 
 def _with_history_results(
