@@ -56,6 +56,15 @@ def test_a_top_level_breakpoint_is_the_only_one() -> None:
     assert str(bodies).count("cache_control") == 1
 
 
+def test_an_output_schema_counts_towards_the_budget() -> None:
+    windows: list[Any] = []
+    client, _ = client_with(budget=3000, on_window=windows.append)
+    schema = {"type": "object", "description": "word " * 1000}
+    output: Any = {"format": {"type": "json_schema", "schema": schema}}
+    client.messages.create(messages=HISTORY, output_config=output, **SETTINGS)
+    assert windows[0].used_tokens <= windows[0].token_budget < 2000
+
+
 def test_tokens_are_counted_for_the_whole_history() -> None:
     client, bodies = client_with(budget=3000)
     client.messages.count_tokens(model=MODEL, messages=HISTORY)

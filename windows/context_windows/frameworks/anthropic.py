@@ -3,6 +3,7 @@
 client = Anthropic(middleware=[WindowMiddleware(budget=100_000)])
 """
 
+import json
 import sys
 import warnings
 from collections.abc import Callable, Mapping, Sequence
@@ -20,6 +21,7 @@ from context_windows import (
     FittedWindow,
     HistoryTools,
     InvalidInputError,
+    count,
     fit,
 )
 from context_windows.frameworks import MiddlewareOptions, check_options
@@ -95,6 +97,9 @@ class WindowMiddleware(Middleware):
         options = self._options.copy()
         if body.get("cache_control"):  # A fifth cache breakpoint would be an error.
             options["cache_marks"] = False
+        output_format = (body.get("output_config") or {}).get("format")
+        if output_format and (budget := options.get("budget")):
+            options["budget"] = max(1, budget - self._tokens(output_format, body["model"]))
         window = fit(
             messages,
             model=body["model"],
@@ -106,6 +111,17 @@ class WindowMiddleware(Middleware):
         if self._on_window:
             self._on_window(window)
         return request.copy(body={**body, **window.request})
+
+    def _tokens(self, output_format: object, model: str) -> int:
+        """Count the schema of a structured output, which Claude reads as instructions."""
+        return count(
+            [],
+            model=model,
+            instructions=json.dumps(output_format),
+            model_family=self._options.get("model_family"),
+            model_profile=self._options.get("model_profile"),
+            tokenizer=self._options.get("tokenizer"),
+        )
 
 
 def _calls_model(request: APIRequest) -> bool:
