@@ -80,6 +80,24 @@ def test_the_library_lists_matches_in_the_same_way(filled: Context) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("recall", [{"when": "asked"}, {"when": "asked", "scope": "user"}])
+def test_the_present_question_comes_after_its_answer(node: RunningNode, recall: Any) -> None:
+    history = [
+        {"role": "user", "content": "At the station, I have rented the locker with number 4711."},
+        {"role": "assistant", "content": "Good."},
+        {"role": "user", "content": "My locker number?"},
+    ]
+    with Store(node.url, prefix=f"asking{len(recall)}:") as store:
+        policy: Policy = {"strategy": "last_n", "recall": recall}
+        chat = store.context("a", metadata={"user": f"dana{len(recall)}"}, policy=policy)
+        chat.append(history)
+        for limit, seqs in (1, ["#1"]), (5, ["#1", "#3"]):
+            call = "search_history", {"query": "locker number", "limit": limit}
+            for result in chat.run_history_tool(*call), HistoryTools(history).call(*call):
+                assert re.findall(r"(?m)^#\d+", result) == seqs
+
+
+@pytest.mark.slow
 def test_a_search_leads_to_the_passage_of_a_long_result(filled: Context) -> None:
     _, line = filled.run_history_tool("search_history", '{"query": "evora"}').split("\n")
     assert line.startswith("#3 ") and "is in Évora" in line

@@ -179,7 +179,7 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     through: Through | None = None
     scope: bool = False
     """Search what a model may get: the visible messages of this context, and of the others in the
-    scope of its recall."""
+    scope of its recall. The user's newest message comes last."""
 
 
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

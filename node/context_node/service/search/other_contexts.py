@@ -123,13 +123,21 @@ class OtherContexts(Operations):
 
     async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
         """For a model's tool: the best visible messages of a context, and of the others in the
-        scope of its recall. Raises `ContextNotFound`."""
+        scope of its recall. The present question comes last, because a query repeats its words and
+        the model sees it anyway. Raises `ContextNotFound`."""
         if (peers := await self.searches.peers(context_id)) is None:
-            return await self.searches.search(context_id, text, limit, "visible")
-        request = peers.search(text, limit)
-        hits = await self.searches.search_contexts(request, replace(peers, own_id=context_id))
-        await self.mark(peers.scope, {hit.context_id for hit in hits.results} - {context_id})
-        return hits
+            hits = await self.searches.search(context_id, text, limit + 1, "visible")
+        else:
+            request = peers.search(text, limit + 1)
+            hits = await self.searches.search_contexts(request, replace(peers, own_id=context_id))
+        results = hits.results
+        if any(hit.context_id == context_id and hit.role == "user" for hit in results[:-1]):
+            question = context_id, await self.searches.newest_question(context_id)
+            results = sorted(results, key=lambda hit: (hit.context_id, hit.seq) == question)
+        results = results[:limit]
+        if peers is not None:
+            await self.mark(peers.scope, {hit.context_id for hit in results} - {context_id})
+        return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
         """Mark contexts whose text is about to get into a message of another one."""

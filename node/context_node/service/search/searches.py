@@ -162,6 +162,12 @@ class Searches(Operations):
         return peers_of(context, replica.machine.policies, self.tenants)
 
     @read(On.SHARD_REPLICA)
+    async def newest_question(self, context_id: str) -> int:
+        """The seq of the user's newest message; 0 if there is none. Raises `ContextNotFound`."""
+        _, context = await find_context(self.shards, context_id)
+        return max((seq for seq, _ in context.meta.history.questions), default=0)
+
+    @read(On.SHARD_REPLICA)
     async def is_peer(self, context_id: str, peers: Peers) -> bool:
         """Whether a context exists, and is one of `peers`."""
         with suppress(ContextNotFound):
