@@ -120,7 +120,8 @@ function decoded(value: any, name = ""): any {
 /** The JSON of a request. Bytes, which the AI SDK allows for files, become base64. */
 export function encode(value: unknown): string {
   return JSON.stringify(value, function (this: any, name, plain) {
-    const original = this[name]; // without the `toJSON` of Node's buffers
+    let original = this[name]; // without the `toJSON` of Node's buffers
+    if (original instanceof ArrayBuffer) original = new Uint8Array(original);
     if (!(original instanceof Uint8Array)) return plain;
     let text = "";
     for (let at = 0; at < original.length; at += 8192) {
