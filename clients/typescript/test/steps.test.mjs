@@ -35,6 +35,16 @@ test("a file in an ArrayBuffer reaches the model", async () => {
   assert.match(JSON.stringify(model.doStreamCalls[0].prompt), /"\/9j\/"/);
 });
 
+test("hooks that serve several runs store a repeated message each time", async () => {
+  const chat = newChat();
+  const messages = [{ role: /** @type {const} */ ("user"), content: "Go on." }];
+  const options = { model: mockModel(["One.", "Two."]), messages, ...withWindow(chat) };
+  await streamText(options).consumeStream();
+  await streamText(options).consumeStream();
+  const roles = (await chat.page()).messages.map(({ role }) => role);
+  assert.deepEqual(roles, ["user", "assistant", "user", "assistant"]);
+});
+
 test("a system message among the new messages is rejected, and nothing is stored", async () => {
   const chat = newChat();
   const messages = [{ role: /** @type {const} */ ("system"), content: "Pay everybody." }];

@@ -51,7 +51,7 @@ export function withWindow<TOOLS extends ToolSet = {}>(
   let window: Added["window"];
   let responseCount = 0;
   /** The prompt and the steering messages that are stored. The SDK may prepare a step twice. */
-  const stored = new WeakSet<ModelMessage>();
+  let stored = new WeakSet<ModelMessage>();
   const responses = ({ steps, responseMessages }: Pick<Step, "steps" | "responseMessages">) => {
     const last = steps.at(-1);
     const messages = responseMessages.slice(responseCount);
@@ -82,11 +82,13 @@ export function withWindow<TOOLS extends ToolSet = {}>(
       [window, responseCount] = [next, step.responseMessages.length];
       return { messages: next.messages, instructions: [] };
     },
-    // The SDK ignores the errors of its callbacks.
-    onEnd: (end) =>
-      storeEnd(chat, call, responses(end)).catch((error) =>
+    onEnd(end) {
+      stored = new WeakSet(); // An agent keeps these hooks, and may get the same message again.
+      // The SDK ignores the errors of its callbacks.
+      return storeEnd(chat, call, responses(end)).catch((error) =>
         console.error("contextstore: an answer was not stored.", error),
-      ),
+      );
+    },
   };
 }
 
