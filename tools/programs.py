@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 ROOT = Path(__file__).resolve().parent.parent
-INSTALLED = ROOT / "build" / "programs"
+INSTALLED = (ROOT / "build" / "programs").resolve()  # Clones may share it through a link.
 LOCK = ROOT / "requirements" / "programs.lock"
 CHANNEL = "conda-forge"
 LOCKED_PLATFORM = "linux-64"
