@@ -328,9 +328,6 @@ class Upstream:
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         body = aiohttp.AsyncIterablePayload(prompt.pieces(), content_type="application/json")
         headers = [*headers, ("Content-Length", str(prompt.size_bytes))]
-        if self.is_llama_server:
-            # It closes a connection after a stream without notice, which could lose the next call.
-            headers.append(("Connection", "close"))
         return self._send("POST", "chat/completions", api_key, data=body, headers=headers)
 
     @asynccontextmanager
@@ -339,11 +336,12 @@ class Upstream:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         if self._http.closed:
             raise aiohttp.ClientConnectionError
+        options["headers"] = headers = [*options.get("headers", ())]
         if api_key := callers_key if self._passes_keys else self._api_key:
-            options["headers"] = [
-                *options.get("headers", ()),
-                ("Authorization", f"Bearer {api_key}"),
-            ]
+            headers.append(("Authorization", f"Bearer {api_key}"))
+        if self.is_llama_server:
+            # It closes a connection after a stream without notice, which could lose the next call.
+            headers.append(("Connection", "close"))
         # A path with a leading slash is outside of /v1.
         url = self._url.removesuffix("/v1") + path if path[0] == "/" else f"{self._url}/{path}"
         # aiohttp's read timeout does not cover a server that never reads the request.

@@ -161,6 +161,17 @@ def test_the_servers_errors_pass_and_a_broken_stream_ends_with_one(
 
 
 @slow
+def test_no_connection_to_llama_server_is_used_again(gateway: Gateway, server: PlainServer):
+    server.routes["/v1/messages"] = server.routes["/v1/chat/completions"] = as_events(START, END)
+    for owner, header in (("llamacpp", "close"), ("other", None)):
+        server.routes["/v1/models"] = as_json({"data": [{"id": "qwen3", "owned_by": owner}]})
+        gateway.http.get("/v1/models").raise_for_status()
+        for path in ("/v1/messages", "/v1/chat/completions"):
+            gateway.http.post(path, json={"model": "qwen3", "messages": [user("Hi")]})
+            assert server.posts.pop().headers["Connection"] == header
+
+
+@slow
 def test_messages_that_the_server_would_cut_are_refused(gateway: Gateway, server: PlainServer):
     server.routes["/v1/messages"] = as_json({})
     words, tool = "word " * (LIMIT * 13 // 10), {"name": "t", "input_schema": {"type": "object"}}
