@@ -8,8 +8,8 @@ every call pass until that has happened once.
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 
 from context_gateway.protocol.errors import ApiError
@@ -18,6 +18,8 @@ logger = logging.getLogger(__name__)
 
 ENABLED_S = 3600.0
 """How long calls are queued after the last failure. The server may be reconfigured in that time."""
+STALL_S = 2.0
+"""How many seconds a call keeps its turn while its caller reads nothing."""
 
 SHARED_CONTEXT = (
     "The model's server has aborted calls that did not fit its context together. For an hour, long"
@@ -27,7 +29,7 @@ SHARED_CONTEXT = (
 
 
 @dataclass(eq=False, slots=True)
-class _Call:
+class Call:
     share: float
     may_start: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -39,8 +41,8 @@ class CallQueue:
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._enabled_until_s = 0.0
-        self._running = set[_Call]()
-        self._waiting: dict[str, list[_Call]] = {}
+        self._running = set[Call]()
+        self._waiting: dict[str, list[Call]] = {}
         """The waiting calls of each API key. The first key is next."""
 
     def enable(self) -> None:
@@ -50,22 +52,38 @@ class CallQueue:
         self._enabled_until_s = time.monotonic() + ENABLED_S
 
     @asynccontextmanager
-    async def turn(self, api_key: str, share: float) -> AsyncIterator[None]:
+    async def turn(self, api_key: str, share: float) -> AsyncIterator[Call]:
         """Wait until a call that needs the fraction `share` (at most 1) of the context may run.
         Raises `ApiError` after the timeout."""
-        self._waiting.setdefault(api_key, []).append(call := _Call(share))
+        self._waiting.setdefault(api_key, []).append(call := Call(share))
         try:
             self._start_next()
             await self._wait(call)
-            yield
+            yield call
         finally:
-            if call in self._running:
-                self._running.remove(call)
+            if call.may_start.is_set():
+                self._running.discard(call)
             elif self._waiting[api_key] == [call]:
                 del self._waiting[api_key]
             else:
                 self._waiting[api_key].remove(call)
             self._start_next()
+
+    @contextmanager
+    def waiting_for_caller(self, call: Call) -> Iterator[None]:
+        """Wrap the delivery of a call's output. If that takes over `STALL_S`, the call goes on
+        without its turn, because the server finishes an answer whether or not it is read."""
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(STALL_S, self._end_turn, call) if self._is_enabled() else None
+        try:
+            yield
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _end_turn(self, call: Call) -> None:
+        self._running.discard(call)
+        self._start_next()
 
     def _is_enabled(self) -> bool:
         return time.monotonic() < self._enabled_until_s
@@ -81,7 +99,7 @@ class CallQueue:
             self._running.add(call)
             call.may_start.set()
 
-    async def _wait(self, call: _Call) -> None:
+    async def _wait(self, call: Call) -> None:
         try:
             async with asyncio.timeout(self._timeout_s):
                 await call.may_start.wait()

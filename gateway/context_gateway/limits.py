@@ -262,13 +262,17 @@ class LimitTracker:
         for tries_left in reversed(range(TRIES_MAX)):
             has_begun = False
             try:
-                async with self._queue.turn(caller.api_key, share), aclosing(call(prompt)) as sent:
+                async with (
+                    self._queue.turn(caller.api_key, share) as turn,
+                    aclosing(call(prompt)) as sent,
+                ):
                     async for piece in sent:
                         if piece and not has_begun:  # An empty piece is only a keep-alive.
                             has_begun = True
                             if refusals:
                                 await self._learn_refusal(caller, limits)
-                        yield piece
+                        with self._queue.waiting_for_caller(turn):
+                            yield piece
                 return
             except ContextFull as error:
                 self._queue.enable()

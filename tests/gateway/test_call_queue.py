@@ -3,13 +3,17 @@
 import asyncio
 import json
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
+from unittest.mock import Mock
 
 import pytest
 
 from context_gateway.call_queue import CallQueue
+from context_gateway.limits import Caller, LimitTracker, ModelLimits
 from context_gateway.protocol.errors import ApiError
+from context_gateway.upstream import Prompt
 from support.gateway.gateways import Gateway, running_gateway, user
 from support.gateway.model_server import Model, end, text
 from support.machine.waiting import wait_until
@@ -107,5 +111,27 @@ def test_a_call_that_waits_too_long_fails_and_leaves_the_queue():
                     pass
             async with queue.turn("c", 0.5):
                 pass
+
+    asyncio.run(check())
+
+
+def test_a_caller_who_stops_reading_loses_its_turn(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("context_gateway.call_queue.STALL_S", 0, raising=False)
+
+    async def call(prompt: Prompt) -> AsyncGenerator[str, None]:
+        yield "First"
+        yield "Last"
+
+    async def check() -> None:
+        queue = CallQueue(3)
+        queue.enable()
+        tracker, asked = LimitTracker(Mock(), queue, None), (ModelLimits(), Prompt({}), Mock())
+        stalled, other = (
+            tracker.answer(Caller(key, "chat"), *asked, call, may_shrink=False) for key in "ab"
+        )
+        async with aclosing(stalled):
+            assert await anext(stalled) == "First"
+            assert [piece async for piece in other] == ["First", "Last"]
+            assert [piece async for piece in stalled] == ["Last"]
 
     asyncio.run(check())
