@@ -47,6 +47,14 @@ def test_an_aborted_call_is_repeated_if_its_caller_has_seen_nothing(own: Gateway
 
 
 @pytest.mark.slow
+def test_an_error_that_quotes_the_words_is_no_abort(own: Gateway, model: Model):
+    quote = {"error": {"code": 500, "message": f"Unknown value: {FULL['error']['message']}"}}
+    for failure in ((500, quote), [quote]):
+        model.plays.append(failure)
+        assert "Unknown value" in own.chat(LONG, stream=True).text
+
+
+@pytest.mark.slow
 def test_only_a_stream_that_has_begun_fails_in_the_middle(own: Gateway, model: Model):
     padding = b": " + b"." * 20_000 + b"\n\n"  # The gateway reads it in several fragments.
     model.plays.extend([[text("Half"), padding, FULL], [text("Whole"), end()]])

@@ -31,7 +31,9 @@ _CEILING = re.compile(
     re.IGNORECASE,
 )
 _CONTEXT_FULL = "Context size has been exceeded"
-_CONTEXT_FULL_EVENT = re.compile(rb'data: \{"error":[^\n]{0,100}%b' % _CONTEXT_FULL.encode())
+_CONTEXT_FULL_EVENT = re.compile(
+    rb'data: \{"error":[^\n]{0,100}"message": ?"%b' % _CONTEXT_FULL.encode()
+)
 _LIMIT_NAMES = ("max_model_len", "max_input_tokens", "context_length", "context_window")
 """The field names under which servers report a model's context length in `/v1/models`:
 `max_model_len` (vLLM, SGLang), `max_input_tokens` (LiteLLM), `context_length` (OpenRouter) and
@@ -70,8 +72,9 @@ def as_overflow(body: Any) -> Overflow | None:
 
 
 def is_context_full(status: int, body: Any) -> bool:
-    """Whether this is llama-server's error for concurrent calls that do not fit together."""
-    return status >= 500 and _CONTEXT_FULL in error_text(body)
+    """Whether this is llama-server's error for concurrent calls that do not fit together. Other
+    errors may quote a caller's text, so the message must begin with these words."""
+    return status >= 500 and error_text(body).startswith(_CONTEXT_FULL)
 
 
 def context_full_at(data: bytes) -> int | None:
