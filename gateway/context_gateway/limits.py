@@ -237,6 +237,8 @@ class LimitTracker:
         listed, learned = await self._listed_limit(caller), self._find(caller)
         is_valid = learned and learned.limits.listed_limit == listed
         limits = learned.limits if learned and is_valid else ModelLimits(listed, listed)
+        if limits.max_tokens != max_tokens:  # The refused ceiling may have been another caller's.
+            limits = replace(limits, ceiling_max=None)
         may_cut = self._upstream.cuts_silently or not self._upstream.is_strict
         return replace(limits, may_cut=may_cut, max_tokens=max_tokens)
 

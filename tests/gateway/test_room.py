@@ -159,6 +159,15 @@ def test_a_refused_ceiling_lowers_only_the_ceiling(rig: Rig, front: str, message
     assert rig.model.refusals == refusals
 
 
+def test_a_refused_ceiling_does_not_lower_that_of_a_caller_who_begins_alike(rig: Rig):
+    rig.serve(20_000, lists=False)
+    refusal = 400, {"error": "max_tokens exceeds what this model can write"}
+    rig.model.refusal = lambda body: refusal if body["max_tokens"] > 7_000 else None
+    for ceiling, sent in ((8_000, 2_000), (6_000, 6_000)):
+        rig.ask("chat", [user("Hi")], ceiling=ceiling).raise_for_status()
+        assert rig.model.requests[-1]["max_tokens"] == sent
+
+
 @pytest.mark.parametrize(
     ("front", "ratio", "owner"),
     [
