@@ -92,9 +92,12 @@ class Fitter:
         return await self._fit(history, settings)
 
     async def count(self, history: Sequence[Json], **given: Any) -> int:
-        """Return the result of the library's `count` for these arguments. Raises `WindowError`."""
+        """Return the result of the library's `count` for these arguments."""
         own: Json = {"model_family": self._settings.model_family, "cache": self.cache}
-        return await in_thread(partial(count, history, **own, **given))
+        try:
+            return await in_thread(partial(count, history, **own, **given))
+        except WindowError as error:
+            raise invalid(error.message) from None
 
     async def within(
         self, limits: ModelLimits, messages: list[Json], model: str

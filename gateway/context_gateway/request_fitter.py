@@ -23,6 +23,7 @@ SHORT_ANSWER_SHARE, SHORTEST_ANSWER_TOKENS = 0.25, 64
 """How far the room for the answer gives way: to `SHORT_ANSWER_SHARE` of its usual size for the
 previous turn or the question, and to `SHORTEST_ANSWER_TOKENS` if the question needs even more."""
 
+_COUNTED_SETTINGS = ("model", "instructions", "tools", "tokenizer")
 _SUMMARY_RATIOS: Json = {"trigger_ratio": 1, "target_ratio": 0.95}
 """No turn follows a request for a summary, so its window needs no room to grow."""
 
@@ -60,8 +61,8 @@ class RequestFitter:
         has_fixed = self._system or settings.get("instructions") or settings.get("tools")
         if not (limits.limit and has_fixed):
             return replace(limits, fixed_tokens=0)
-        fixed = await self._fitter.fit(self._system, self._named, **self._given)
-        return replace(limits, fixed_tokens=fixed.used_tokens)
+        given = {name: settings.get(name) for name in _COUNTED_SETTINGS}
+        return replace(limits, fixed_tokens=await self._fitter.count(self._system, **given))
 
     async def fit(
         self, limits: ModelLimits, count: Count | None = None

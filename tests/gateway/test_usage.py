@@ -112,10 +112,11 @@ def test_the_metrics_count_a_miss_for_a_new_chat_and_a_hit_for_its_next_turn(gat
         return [*map(float, found)]
 
     (hits, misses), messages = lookups(), [user("Is this chat in the cache?"), user("And now?")]
-    gateway.chat(messages[:1]).raise_for_status()
+    tools = [{"type": "function", "function": {"name": "act", "parameters": {"type": "object"}}}]
+    gateway.chat(messages[:1], model="gpt-4o", tools=tools).raise_for_status()
     assert lookups()[1] > misses
     misses = lookups()[1]
-    gateway.chat(messages).raise_for_status()
+    gateway.chat(messages, model="gpt-4o", tools=tools).raise_for_status()
     assert lookups()[0] > hits and lookups()[1] == misses
 
 

@@ -48,8 +48,8 @@ async def _check_length(request: web.Request, model: str) -> None:
         asked = await in_thread_if_large(lambda: _without_doubtful_parts(body))
         given = {"model": model, "instructions": asked.system, "tools": asked.tools}
         tokens = await services.fitter.count(asked.messages, **given)
-    except (ValueError, RecursionError):  # The server may understand it, or will say what is wrong.
-        return
+    except (ApiError, ValueError, RecursionError):
+        return  # The server may understand it, or will say what is wrong.
     is_estimate = model_profile(services.settings.model_family or model).tokenizer.endswith(
         "estimate"
     )
