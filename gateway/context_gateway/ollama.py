@@ -39,6 +39,10 @@ class _Description(msgspec.Struct):
     modelfile: str = ""
 
 
+class _Answer(msgspec.Struct):
+    prompt_eval_count: int = 0
+
+
 class _Reading(NamedTuple):
     limit: int | None
     at_s: float
@@ -78,6 +82,13 @@ async def is_ollama(call: Call, timeout_s: float) -> bool | None:
     except msgspec.DecodeError:
         return False
     return True
+
+
+async def count_tokens(request: Json, call: Call) -> int:
+    """Return the number of tokens in a request. Ollama has no route for that, so the model reads
+    the prompt, which then stays in its cache. Raises `ApiError` if the prompt is too long."""
+    body = request | {"stream": False, "truncate": False, "options": {"num_predict": 1}}
+    return msgspec.json.decode(await call("/api/chat", body), type=_Answer).prompt_eval_count
 
 
 def listed_name(models: list[Json], name: str) -> str | None:

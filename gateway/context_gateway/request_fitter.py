@@ -76,10 +76,11 @@ class RequestFitter:
             return limits, window
         if before is None and _may_fit_whole(limits, window):
             whole = await self._window(limits, None)
-            limits = await _recounted(limits, whole, count)
+            if not limits.may_cut:  # Ollama runs the model to count, so it is asked only below.
+                limits, count = await _recounted(limits, whole, count), None
             if whole.used_tokens <= (limits.budget or 0) and not _removed(whole):
                 return limits, whole
-        elif count and not limits.may_cut and (window.over_budget or self.lacks_question(window)):
+        if count and (window.over_budget or self.lacks_question(window)):
             least = [*self._system, *self._history[len(self._system) :][-1:]]
             smallest = await self._fitter.fit(least, self._named, **self._given)
             limits = await _recounted(limits, smallest, count)
@@ -138,9 +139,12 @@ async def _recounted(
 ) -> ModelLimits:
     """Return `limits` with the server's own count of `window`, if that may let the window fit."""
     is_in_doubt = (limits.budget or 0) < window.used_tokens <= (limits.limit or 0) / RATIO_MIN
-    if count is None or limits.may_cut or not is_in_doubt:
+    if count is None or not is_in_doubt:
         return limits
-    return limits.with_count(window.used_tokens, await count(window.request))
+    # Unlike the usage of an answer, this is never the count of a truncated prompt.
+    counted = await count(window.request)
+    exact = replace(limits, may_cut=False).with_count(window.used_tokens, counted)
+    return replace(limits, token_ratio=exact.token_ratio)
 
 
 def _removed(window: FittedWindow[Json]) -> int:

@@ -111,7 +111,8 @@ class ResponseHandler:
         place = await find_place(self._tenant, self._request, self._names)
         self._request = await with_loaded_tools(self._request, place)
         await self._learn_model(place)
-        return (await self._fitted(place, self._count)).used_tokens
+        count = None if self._limits.may_cut else self._count  # Ollama would run the model.
+        return (await self._fitted(place, count)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """Generate the response, and yield its stream events in batches as they become available.

@@ -209,10 +209,14 @@ class Upstream:
         return any(model.get("owned_by") in ("llamacpp", "vllm") for model in self._models)
 
     async def count_tokens(self, api_key: str, model: str, request: Json) -> int:
-        """Ask llama-server or vLLM for the number of tokens in the `messages` and `tools` of
-        `request`. Returns 0 if the server does not say."""
+        """Ask llama-server, vLLM or Ollama for the number of tokens in the `messages` and `tools`
+        of `request`. Returns 0 if the server does not say."""
         body = {**request, "model": model}
         with suppress(ApiError, KeyError), self._translated():
+            if self._is_ollama:
+                return await ollama.count_tokens(body, partial(self._call, api_key))
+            if not self.is_strict:
+                return 0
             if self.is_llama_server:
                 text = (await self._utility("apply-template", api_key, body))["prompt"]
                 body = {"model": model, "content": text, "add_special": True}

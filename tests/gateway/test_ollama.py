@@ -78,3 +78,18 @@ def test_an_unknown_model_is_left_to_the_server(gateway: Gateway, server: PlainS
 def test_a_system_prompt_that_ollama_would_cut_is_refused(gateway: Gateway) -> None:
     messages = [{"role": "system", "content": "word " * 2_000}, user("And now?")]
     assert error_of(gateway.chat(messages, model="cold")) == (400, "context_length_exceeded")
+
+
+@pytest.mark.parametrize("role", ["system", "user"])
+def test_what_fits_by_ollamas_own_count_is_not_refused(
+    gateway: Gateway, server: PlainServer, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    def count(body: Json) -> Response:
+        assert (body["truncate"], body["options"]) == (False, {"num_predict": 1})
+        return as_json({"prompt_eval_count": 700})
+
+    monkeypatch.setitem(server.routes, "/api/chat", count)
+    long = {"role": role, "content": "word " * 1_100}
+    messages = [long, user("And now?")] if role == "system" else [long]
+    gateway.chat(messages, model="cold").raise_for_status()
+    assert json.loads(server.posts[-1].body)["messages"] == messages
