@@ -124,6 +124,7 @@ class _WorkingPool(_Pool):
 
     def __init__(self, size_bytes: int) -> None:
         super().__init__(size_bytes)
+        self.release_bytes = size_bytes // 4
         self._freed_bytes = 0
 
     def admits(self, key_id: str, size_bytes: int) -> bool:
@@ -133,7 +134,7 @@ class _WorkingPool(_Pool):
 
     def give_back(self, key_id: str, size_bytes: int) -> None:
         self._freed_bytes += size_bytes
-        if self._freed_bytes > self.size_bytes // 4:
+        if self._freed_bytes > self.release_bytes:
             self._freed_bytes = 0
             # Schedule this for after the request has unwound, but before waiting requests resume.
             asyncio.get_running_loop().call_soon(_THREADS[-1].submit, _release_memory)
@@ -192,7 +193,7 @@ class Admission:
             length = self.body_bytes_max if length is None else length
             await self._admit(length, pieces, body, lease, is_decoded)
             yield body
-        except ApiError as error:
+        except (ApiError, asyncio.CancelledError) as error:
             # The frames are in a reference cycle, and may hold a lot of memory.
             clear_frames(error.__traceback__)
             raise
@@ -234,6 +235,9 @@ class Admission:
             lease.used_bytes = lease.decoded_bytes = weight.size_bytes
         finally:
             self._reading.give_back(key_id, _counted(len(body)))
+        if needed > self._working.release_bytes:
+            # The last release may have come before the connections of earlier callers were closed.
+            await in_thread(_release_memory)
 
     async def _read(
         self, key_id: str, length: int, pieces: AsyncIterable[bytes], body: bytearray

@@ -1,9 +1,11 @@
 """Requests wait for memory, and no request takes too much of it."""
 
 import asyncio
+import gc
 import json
 import threading
 import tracemalloc
+import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AsyncExitStack, suppress
 from functools import wraps
@@ -42,6 +44,20 @@ async def pieces(body: bytes) -> AsyncIterator[bytes]:
 async def admit(gate: Admission, body: bytes, *, has_length: bool = True, key: str = KEY) -> None:
     async with gate.admitted(key, len(body) if has_length else None, pieces(body)) as read:
         assert read == body
+
+
+@in_loop
+async def test_garbage_is_collected_before_a_large_request_starts() -> None:
+    class Connection:
+        def __init__(self) -> None:
+            self.cycle = self
+
+    connection = Connection()
+    gc.collect()  # It is now in the oldest generation, which Python rarely collects.
+    left = weakref.ref(connection)
+    del connection
+    async with Admission(MEMORY_BYTES).admitted(KEY, len(LARGE), pieces(LARGE)):
+        assert left() is None
 
 
 @in_loop
