@@ -47,6 +47,7 @@ jobs:
     permissions:
       contents: write
       packages: write
+      id-token: write # keyless signing
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
@@ -54,7 +55,9 @@ jobs:
         with: {pattern: dist-*, merge-multiple: true, path: dist}
       - uses: docker/setup-qemu-action@v3
       - uses: docker/setup-buildx-action@v3
-      - name: Push the image and the chart
+      - uses: sigstore/cosign-installer@v3
+      - name: Push and sign the image and the chart
+        shell: bash # with pipefail
         env:
           LOGIN: ${{ vars.REGISTRY_USER || github.actor }}
           TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
@@ -63,8 +66,12 @@ jobs:
           docker login "${REPOSITORY%%/*}" --username "$LOGIN" --password-stdin <<< "$TOKEN"
           helm registry login "${REPOSITORY%%/*}" --username "$LOGIN" --password-stdin <<< "$TOKEN"
           docker buildx build --platform linux/amd64,linux/arm64 --build-arg VERSION="$version" \
-            --tag "$REPOSITORY:$version" --push .
-          helm push "dist/contextstore-$version.tgz" "oci://${REPOSITORY%/*}/charts"
+            --tag "$REPOSITORY:$version" --metadata-file image.json --push .
+          charts=${REPOSITORY%/*}/charts
+          helm push "dist/contextstore-$version.tgz" "oci://$charts" 2>&1 | tee chart.txt
+          # Sign digests, because a tag can be moved.
+          cosign sign --yes "$REPOSITORY@$(jq -r '."containerimage.digest"' image.json)"
+          cosign sign --yes "$charts/contextstore@$(awk '/^Digest:/ {print $2}' chart.txt)"
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}
