@@ -48,7 +48,7 @@ class CallQueue:
     def enable(self) -> None:
         """Start queueing, because the server has aborted a call for lack of shared context."""
         if not self._is_enabled():
-            logger.warning(SHARED_CONTEXT)
+            logger.warning(SHARED_CONTEXT, extra={"event": "model_context_shared"})
         self._enabled_until_s = time.monotonic() + ENABLED_S
 
     @asynccontextmanager

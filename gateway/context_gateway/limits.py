@@ -341,6 +341,7 @@ class LimitTracker:
             " tokens%s%s. The model's limit is taken to be %s.",
             *(caller.model, limits.budget or "any number of", images, answers),
             limits.limit or "unknown",
+            extra={"event": "model_limit_learned"},
         )
 
     def _find(self, caller: Caller) -> _Learned | None:

@@ -66,7 +66,11 @@ class OllamaLimits:
         except (ApiError, msgspec.DecodeError):  # The caller's own request will report the problem.
             return last.limit
         if limit is None and name not in self._readings:
-            logger.warning("Ollama names no limit for %r. Set --context-tokens.", name)
+            logger.warning(
+                "Ollama names no limit for %r. Set --context-tokens.",
+                name,
+                extra={"event": "model_limit_unknown"},
+            )
         self._readings[name] = _Reading(limit, time.monotonic())
         return limit
 

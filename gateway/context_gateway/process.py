@@ -10,6 +10,7 @@ import ssl
 import sys
 import threading
 import warnings
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,8 @@ import click
 from context_gateway import tls
 from context_gateway.secret import read_secret
 from context_gateway.settings import Settings
+
+logger = logging.getLogger(__name__)
 
 LAST_WRITES_S = 3.0
 """The extra seconds at shutdown for telling callers that their responses were aborted."""
@@ -159,8 +162,19 @@ def _policy(
     show_default="a container's limit, or a quarter of the machine's memory and at least 512",
     help="The memory that the gateway may use, which limits the size and number of requests.",
 )
+@click.option(
+    "--log-format",
+    type=click.Choice(["json", "console"]),
+    default=lambda: "console" if sys.stderr.isatty() else "json",
+    show_default="console on a terminal, otherwise json",
+    help="The format of the log.",
+)
 @click.option("--exit-with-stdin", is_flag=True, hidden=True)
+@click.pass_obj
 def gateway(
+    configure_logging: Callable[[str, str], None],
+    /,
+    log_format: str,
     exit_with_stdin: bool,
     memory_mib: int,
     secret_file: Path | None,
@@ -204,8 +218,7 @@ def gateway(
     if exit_with_stdin:
         options["drain_s"] = 0
     own_tls, store_tls = _own_tls(tls_cert_file, tls_key_file), _store_tls(ca_file)
-    logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
-    logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # pypdf's warnings quote users' files.
+    configure_logging(log_format, "info")
     warnings.simplefilter("ignore", FitWarning)  # They are advice for the library's own users.
     options["secret"] = _secret(secret_file) if options["url"] else b""
     settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
@@ -219,7 +232,11 @@ def gateway(
     def announce(text: str) -> None:
         # With port 0, only aiohttp knows the real port.
         bound = re.search(r"https?://\S+:\d+", text)
-        click.echo(f"Gateway: {f'{bound[0]}/v1' if bound else address}", err=True)
+        line = f"Gateway: {f'{bound[0]}/v1' if bound else address}"
+        if log_format == "json":
+            logger.info(line, extra={"event": "gateway_started"})
+        else:
+            click.echo(line, err=True)
 
     try:
         web.run_app(

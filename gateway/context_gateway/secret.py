@@ -38,4 +38,5 @@ def _create(file: Path) -> None:
                 "Created the secret %s. Keep it, and give every gateway of this store a copy:"
                 " a gateway with another secret stores the running chats a second time.",
                 file,
+                extra={"event": "secret_created"},
             )

@@ -38,7 +38,10 @@ class StoreCheck:
                 failures = failures + 1 if found else 0
                 if (problem := found if failures >= FAILURES_MAX else None) != self.problem:
                     self.problem = problem
-                    logger.warning(problem or "The store responds again.")
+                    logger.warning(
+                        problem or "The store responds again.",
+                        extra={"event": "store_health_changed"},
+                    )
                 await asyncio.sleep(AGAIN_S if found else CHECK_S)
 
     async def _ask(self, http: aiohttp.ClientSession) -> str | None:

@@ -33,7 +33,12 @@ class FollowingContext(ssl.SSLContext):
             try:
                 self._present = self._load()
             except OSError as error:
-                logger.warning("%s is invalid; the last valid one stays: %s", self._paths[0], error)
+                logger.warning(
+                    "%s is invalid; the last valid one stays: %s",
+                    self._paths[0],
+                    error,
+                    extra={"event": "certificate_not_reloaded"},
+                )
         return self._present.wrap_bio(*arguments, **options)
 
     def _fingerprints(self) -> object:

@@ -140,7 +140,10 @@ class Upstream:
         with suppress(ApiError):
             await self.models(api_key)
         if self.problem != before:
-            logger.warning(self.problem or "The model's server answers again.")
+            logger.warning(
+                self.problem or "The model's server answers again.",
+                extra={"event": "model_health_changed"},
+            )
 
     async def models(self, api_key: str = "") -> list[Json]:
         """Fetch the server's list of models, which is empty if the server has no such route.
@@ -175,7 +178,7 @@ class Upstream:
             self._is_ollama = await ollama.is_ollama(partial(self._call, api_key), CHECK_TIMEOUT_S)
         if self._warns_of_no_limit and self._models and not (has_limit or self._is_ollama):
             self._warns_of_no_limit = False
-            logger.warning(NO_LIMIT)
+            logger.warning(NO_LIMIT, extra={"event": "model_limit_unknown"})
 
     async def limit(self, model: str, api_key: str = "") -> int | None:
         """Return a model's context length in tokens, including the answer, or None if the server

@@ -1,5 +1,6 @@
 """The gateway as a process: its certificates, its proxy, and its end."""
 
+import json
 import signal
 import ssl
 import threading
@@ -89,9 +90,10 @@ def test_answers_end_after_sigterm_and_those_that_take_too_long_fail(tmp_path: P
 
 
 @pytest.mark.parametrize("lists_limit", [False, True])
-def test_a_server_that_names_no_limit_is_pointed_out(lists_limit: bool) -> None:
+def test_the_json_log_points_out_a_server_that_names_no_limit(lists_limit: bool) -> None:
     with running_model(lists_limit=lists_limit) as model, running_gateway(None, model.url) as one:
-        assert ("--context-tokens" in "".join(one.running.errors)) != lists_limit
+        events = [json.loads(line)["event"] for line in one.running.errors]
+    assert events == [*([] if lists_limit else ["model_limit_unknown"]), "gateway_started"]
 
 
 def test_a_server_that_stops_naming_a_limit_is_pointed_out_once() -> None:

@@ -31,6 +31,7 @@ def test_the_pods_get_their_own_secret_and_not_that_of_the_nodes() -> None:
     [secret] = [each["secret"] for each in pod["volumes"] if each["name"] == "gateway-secret"]
     assert secret["items"] == [{"key": "gateway-secret", "path": "secret"}]
     assert "--secret-file=/etc/contextstore/gateway/secret" in pod["containers"][0]["args"]
+    assert pod["containers"][0]["startupProbe"]["httpGet"]["path"] == "/health/live"
 
 
 def test_the_gateway_allows_the_same_origins_as_the_nodes() -> None:

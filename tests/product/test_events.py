@@ -1,4 +1,4 @@
-"""Every log event of a node or the operator has a stable name, which the documentation explains."""
+"""Every log event has a stable name, which the documentation explains."""
 
 import ast
 import io
@@ -11,7 +11,7 @@ from pathlib import Path
 from context_node.base.telemetry.logs import configure_logging
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = (ROOT / "node/context_node", ROOT / "operator/context_operator")
+PACKAGES = [ROOT / name / f"context_{name}" for name in ("node", "gateway", "operator")]
 LEVELS = {"debug", "info", "warning", "error", "critical", "exception", "log"}
 
 

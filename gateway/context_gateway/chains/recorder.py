@@ -107,7 +107,10 @@ class Recorder:
         """Send a model call's token usage to the store in the background. Use this if the usage is
         not saved together with the model's answer."""
         if len(self._reports) >= REPORTS_MAX:
-            logger.warning("Usage was not reported: too many reports are waiting for the store.")
+            logger.warning(
+                "Usage was not reported: too many reports are waiting for the store.",
+                extra={"event": "usage_not_reported"},
+            )
         else:
             self._reports.add(task := asyncio.create_task(_report(tenant, bill), name="usage"))
             task.add_done_callback(self._reports.remove)
@@ -154,7 +157,7 @@ class Recorder:
 
     def _fail(self, reason: str) -> None:
         self._metrics.recordings.labels("failed").inc()
-        logger.warning("A chat was not recorded: %s", reason)
+        logger.warning("A chat was not recorded: %s", reason, extra={"event": "recording_failed"})
 
 
 async def _report(tenant: Tenant, bill: Bill) -> None:
@@ -163,7 +166,9 @@ async def _report(tenant: Tenant, bill: Bill) -> None:
     try:
         await tenant.store.request("POST", "/v1/usage", body, key=random_text(20))
     except ContextStoreError as error:
-        logger.warning("Usage was not reported: %s", error.message)
+        logger.warning(
+            "Usage was not reported: %s", error.message, extra={"event": "usage_not_reported"}
+        )
 
 
 async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match | None, int]:

@@ -77,7 +77,10 @@ async def written(request: web.Request, writing: Awaitable[None], size_bytes: in
         async with asyncio.timeout(WRITE_S + size_bytes / WRITE_BYTES_PER_S):
             await writing
     except TimeoutError:
-        logger.warning("A caller has stopped reading its response, and is disconnected.")
+        logger.warning(
+            "A caller has stopped reading its response, and is disconnected.",
+            extra={"event": "caller_disconnected"},
+        )
         if request.transport is not None:
             request.transport.abort()
         raise ConnectionAbortedError from None
@@ -186,7 +189,9 @@ def as_api_error(error: Exception) -> ApiError:
         case contextstore.RateLimited():
             return ApiError(429, "rate_limit_exceeded", error.message, None, "1")
         case contextstore.Unavailable():
-            logger.warning("The store is unavailable: %s", error.message)
+            logger.warning(
+                "The store is unavailable: %s", error.message, extra={"event": "store_unavailable"}
+            )
             text = "The store of conversations is unavailable. Send the request again."
             return ApiError(503, "store_unavailable", text, None, "1")
         case contextstore.ContextStoreError():
@@ -195,7 +200,7 @@ def as_api_error(error: Exception) -> ApiError:
             return ApiError(
                 status, error.code or "store_error", error.server_message or error.message
             )
-    logger.error("A request has failed.", exc_info=error)
+    logger.error("A request has failed.", exc_info=error, extra={"event": "request_failed"})
     return ApiError(500, "server_error", "The gateway has failed. Its log has the reason.")
 
 

@@ -151,7 +151,9 @@ def main(context: click.Context) -> None:
     stopped by Ctrl-C.
     """
     if context.invoked_subcommand == "gateway":
-        # The gateway imports nothing of the node. It gets the node's ways to save memory here.
+        # The gateway imports nothing of the node. It gets the node's log format and its ways to
+        # save memory here.
+        from context_node.base.telemetry.logs import configure_logging
         from context_node.server.memory import tune_allocator
         from context_node.vocabularies import use_least_memory
 
@@ -159,6 +161,7 @@ def main(context: click.Context) -> None:
         tune_allocator(limit_bytes := memory_limit(machine_share=0.25))
         use_least_memory()
         context.default_map = {"gateway": {"memory_mib": max(256, limit_bytes >> 20)}}
+        context.obj = configure_logging
 
 
 @click.command("dev")
@@ -240,6 +243,7 @@ def _start_gateway(upstream: str, settings: Settings) -> None:
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
     url = f"http://{f'[{host}]' if ':' in host else host}:{settings.port}"
     command = ["gateway", "--upstream", upstream, "--url", url, "--exit-with-stdin"]
+    command += ["--log-format", settings.log_format]
     if "CONTEXTSTORE_GATEWAY_SECRET_FILE" not in os.environ:
         command += ["--secret-file", os.path.join(settings.data_dir, "gateway.secret")]
     if settings.cors_origins and "CONTEXTSTORE_GATEWAY_CORS_ORIGINS" not in os.environ:

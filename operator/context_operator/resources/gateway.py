@@ -113,6 +113,7 @@ def _container(gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
         "image": image,
         "ports": [{"name": "http", "containerPort": names.GATEWAY_PORT, "protocol": "TCP"}],
         "resources": gateway.resources or {"requests": {"cpu": "50m", "memory": "128Mi"}},
+        "startupProbe": {**live, "periodSeconds": 2, "failureThreshold": 150},
         # It stays ready without the model's server, so that callers get the reason.
         "readinessProbe": {**live, "periodSeconds": 2},
         "livenessProbe": {**live, "periodSeconds": 10, "failureThreshold": 6},

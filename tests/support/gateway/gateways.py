@@ -57,7 +57,7 @@ def announced_url(running: RunningNode) -> str:
 
     def found() -> list[str]:
         assert running.process.poll() is None, "".join(running.errors)
-        return re.findall(r"Gateway: (\S+)", "".join([*running.errors]))
+        return re.findall(r'Gateway: ([^\s"]+)', "".join([*running.errors]))
 
     wait_until(found, "the gateway listens")
     return found()[0]
