@@ -187,6 +187,6 @@ def test_the_metrics_have_a_bounded_number_of_series(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(usage_counts, "_COUNTS", {})
     for number in range(1000):
         usage_counts.count_charge(Charge(0, Payer("", "key"), TokenUsage(f"m{number}", 3)))
-    calls: Metric = next(usage_counts.usage_metrics())
+    calls: Metric = next(usage_counts.usage_metrics(str))
     assert len(calls.samples) == usage_counts.SERIES_MAX + 1
     assert sum(each.value for each in calls.samples) == 1000

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry
 
+from context_node.base.security.api_keys import KeyRing, create_key, write_keys
+from context_node.base.security.key_format import UNKNOWN_TIME, StoredKey, hashed
 from context_node.http.app import all_routes
 from context_node.server.metrics import Metrics, shard_metrics
 from context_node.state.api.requests import Append, Compact, Fork, PutContext
@@ -27,6 +29,17 @@ def test_latency_is_that_of_the_requests_of_apps_that_do_not_wait() -> None:
     timed = {route.name: route.path for route in all_routes() if route.is_timed}
     assert {"appendMessages", "getWindow", "listContexts"} <= set(timed)
     assert not {"streamContext", "exportContext", "getReady"} & set(timed)
+
+
+def test_only_the_operators_keys_go_by_name_and_tenants_share_no_label(tmp_path: Path) -> None:
+    file, prefixes = tmp_path / "keys", {"old": "a:", "new": "a:", "other": "b:"}
+    lines = [
+        StoredKey(key_id, "app", (), hashed(""), UNKNOWN_TIME, prefix=prefix)
+        for key_id, prefix in prefixes.items()
+    ]
+    write_keys(file, lines)
+    own = create_key(file, "app", prefix="a:").stored.id
+    assert [*map(KeyRing(file).label, [*prefixes, own])] == ["app", "app", "app (other)", own]
 
 
 @pytest.mark.parametrize("seed", range(2))

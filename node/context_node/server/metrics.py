@@ -4,7 +4,9 @@ Except for the sizes in `_key_metrics`, a scrape reads only counters in memory, 
 depend on the amount of data.
 """
 
+import math
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -50,6 +52,7 @@ class Metrics(Collector):
 
 def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -> CollectorRegistry:
     """All metrics of a node, except those of its archive."""
+    keys = KeyRing() if keyring is None else keyring
 
     def read() -> Iterator[Metric]:
         yield from node_metrics(node)
@@ -57,8 +60,8 @@ def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -
         yield from _health_metrics(node)
         yield from _service_metrics(node.services)
         yield from _compactor_metrics(compactors, node.runs.due)
-        yield from _key_metrics(keyring, node.admission.rates, node.shards)
-        yield from usage_metrics()
+        yield from _key_metrics(keys, node.admission.rates, node.shards)
+        yield from usage_metrics(keys.label)
         yield from _embedding_metrics(node.embeddings)
 
     registry = CollectorRegistry()
@@ -381,13 +384,14 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
     )
 
 
-def _key_metrics(
-    keyring: KeyRing | None, rates: KeyRates, shards: ShardDirectory
-) -> Iterator[Metric]:
-    """Metrics of the API keys that have a prefix or a limit. `/metrics` needs no key, so the label
-    is the key's id, and never its name or its prefix."""
-    known = [] if keyring is None else keyring.identities()
-    keys = [key for key in known if key.is_restricted]
+def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
+    """Metrics of the API keys that have a prefix or a limit. Keys with the same label add up, and
+    the storage limit is the lowest of theirs."""
+    known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
+    keys = {keyring.label(key.key_id): key for key in known if key.is_restricted}
+    counts = defaultdict[str, list[KeyCounts]](list)
+    for key_id, own in rates.counts.items():
+        counts[keyring.label(key_id)].append(own)
     requests = CounterMetricFamily(
         "contextstore_key_requests",
         "Requests of a key, including refused ones.",
@@ -401,21 +405,21 @@ def _key_metrics(
     limits = GaugeMetricFamily(
         "contextstore_key_storage_limit_bytes", "The storage limit of a key.", labels=["key"]
     )
-    for key in keys:
-        counts = rates.counts.get(key.key_id, KeyCounts())
-        requests.add_metric([key.key_id], counts.requests)
-        refused.add_metric([key.key_id, "rate"], counts.rate_limited)
-        refused.add_metric([key.key_id, "storage"], counts.storage_limited)
+    for label, key in keys.items():
+        requests.add_metric([label], sum(one.requests for one in counts[label]))
+        refused.add_metric([label, "rate"], sum(one.rate_limited for one in counts[label]))
+        refused.add_metric([label, "storage"], sum(one.storage_limited for one in counts[label]))
         if key.storage_bytes is not None:
-            limits.add_metric([key.key_id], key.storage_bytes)
+            limits.add_metric([label], key.storage_bytes)
     used = GaugeMetricFamily(
         "contextstore_key_storage_bytes",
         "Size of the contexts with a key's prefix in the shards that this node leads.",
         labels=["key"],
     )
     with suppress(StorageError):
-        for key, size in zip(keys, _sizes(shards, [key.prefix for key in keys]), strict=False):
-            used.add_metric([key.key_id], size)
+        sizes = _sizes(shards, [key.prefix for key in keys.values()])
+        for label, size in zip(keys, sizes, strict=False):
+            used.add_metric([label], size)
     yield from (requests, refused, limits, used)
 
 

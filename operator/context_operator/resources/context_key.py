@@ -16,7 +16,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from context_node.base.security.key_format import Scope, StoredKey, hashed, plain_key
+from context_node.base.security.key_format import UNKNOWN_TIME, Scope, StoredKey, hashed, plain_key
 from context_operator.resources import identity, names
 from context_operator.resources.spec import (
     GROUP,
@@ -197,7 +197,7 @@ def line(key: ContextKey, key_id: str, key_hash: str) -> str:
         key.metadata.name[:128],
         key.spec.scopes,
         key_hash,
-        identity.UNKNOWN_TIME,
+        UNKNOWN_TIME,
         prefix=key.spec.prefix,
         requests_per_second=key.spec.limits.requests_per_second,
         storage_bytes=None if storage is None else parse_bytes(str(storage)),

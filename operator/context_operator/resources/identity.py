@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from context_node.base.security.key_format import StoredKey
+from context_node.base.security.key_format import UNKNOWN_TIME, StoredKey
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
@@ -24,7 +24,6 @@ CONTEXT_KEY_ID = "ctxk"
 API_KEY_ENTRY = "api-key"
 KEY = re.compile(r"cs_([A-Za-z0-9-]{1,64})_([A-Za-z0-9_-]{22,128})")
 SCOPES = ("read", "write", "admin")
-UNKNOWN_TIME = "1970-01-01T00:00:00Z"
 HASH = re.compile("sha256:[0-9a-f]{64}")
 
 _key_lines = msgspec.json.Decoder(StoredKey)

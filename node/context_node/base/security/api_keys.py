@@ -251,6 +251,7 @@ class KeyRing(Reloadable):
         self._derived = derived
         self._filed: Mapping[str, StoredKey] = {}
         self._keys: Mapping[str, StoredKey] = {}
+        self._labels: dict[str, str] = {}
         self._prefixes: set[str] = set()
         self._prefix_lengths: list[int] = []
         self._cache: dict[str, Identity] = {}
@@ -299,6 +300,12 @@ class KeyRing(Reloadable):
         """Those of the active keys without the derived ones."""
         return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
+    def label(self, key_id: str) -> str:
+        """What metrics call a key: its id, because tenants can read `/metrics`. The operator's keys
+        have their name in Kubernetes instead, so that a rotation continues the series. They keep it
+        after they have left the file, or a counter would fall."""
+        return self._labels.get(key_id, key_id)
+
     def tenant_of(self, context_id: str) -> str:
         """The longest prefix of a key with which the id begins; empty if there is none. A revoked
         key counts too: its tenant may get a new one."""
@@ -312,6 +319,11 @@ class KeyRing(Reloadable):
     def _load(self) -> None:
         if self._path is not None:
             self._filed = {key.id: key for key in read_keys(self._path)}
+        prefixes: dict[str, str] = {}
+        for key in (one for one in self._filed.values() if one.is_from_operator):
+            # Two tenants must not share a series, even if their keys have the same name.
+            is_same_tenant = prefixes.setdefault(key.name, key.prefix) == key.prefix
+            self._labels[key.id] = key.name if is_same_tenant else f"{key.name} ({key.id})"
         self.refresh()
 
     def refresh(self) -> None:

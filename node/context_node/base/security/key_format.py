@@ -11,6 +11,8 @@ import msgspec
 # The characters of context ids. The last one is a separator, or `acme` would contain `acme2`.
 PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
 REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
+UNKNOWN_TIME = "1970-01-01T00:00:00Z"
+"""The time of creation of the keys that the operator writes."""
 
 
 class Scope(StrEnum):
@@ -78,6 +80,10 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
     @property
     def active(self) -> bool:
         return self.revoked is None
+
+    @property
+    def is_from_operator(self) -> bool:
+        return self.created == UNKNOWN_TIME
 
     @property
     def identity(self) -> Identity:

@@ -1,8 +1,8 @@
 """Counts the charges of the ledger for the metrics. Only the leader counts one, so the values of
 the nodes add up."""
 
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
 
 from prometheus_client.core import CounterMetricFamily, Metric
 
@@ -30,8 +30,8 @@ def count_charge(charge: Charge) -> None:
     _COUNTS.setdefault(labels, Counter()).update(+added)  # A metric of this kind must never fall.
 
 
-def usage_metrics() -> Iterator[Metric]:
-    """What this process has counted."""
+def usage_metrics(key_label: Callable[[str], str]) -> Iterator[Metric]:
+    """What this process has counted. `key_label` gives the label for the id of a key."""
     names = ["model", "key", "purpose"]
     calls = CounterMetricFamily(
         "contextstore_model_calls",
@@ -43,7 +43,10 @@ def usage_metrics() -> Iterator[Metric]:
         "Their tokens: input, the cached part of it, output, and what the windows have left out.",
         labels=[*names, "kind"],
     )
-    for labels, counts in sorted(_COUNTS.items()):
+    sums = defaultdict[tuple[str, str, str], Counter[str]](Counter)
+    for (model, key_id, purpose), counts in _COUNTS.items():
+        sums[model, key_label(key_id), purpose].update(counts)
+    for labels, counts in sorted(sums.items()):
         calls.add_metric(labels, counts["calls"])
         for kind in ("input", "cached", "output", "left_out"):
             tokens.add_metric([*labels, kind], counts[kind])
