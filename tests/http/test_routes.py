@@ -248,7 +248,7 @@ async def test_metrics_count_requests_by_route_and_status_class() -> None:
             in text
         )
         assert (
-            'contextstore_http_requests_total{route="/v1/contexts/{id}",status="4xx"} 1.0' in text
+            'contextstore_http_requests_total{route="/v1/contexts/{id}",status="404"} 1.0' in text
         )
         assert 'contextstore_http_requests_total{route="none",status="4xx"} 1.0' in text
         assert (

@@ -61,6 +61,9 @@ INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 NO_ROUTE = "none"
+ORDINARY = (404, 409)
+"""Statuses that metrics keep apart from the errors in 4xx. Clients get them in normal work, when
+they look whether something exists, or write on a condition."""
 PREFIX = "contextstore_http"
 
 Task = asyncio.Task[Any]
@@ -285,7 +288,7 @@ class HttpMetrics(Collector):
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
-        self._requests: defaultdict[tuple[str, int], int] = defaultdict(int)
+        self._requests: defaultdict[tuple[str, str], int] = defaultdict(int)
         disable_created_metrics()  # type: ignore[no-untyped-call]
         durations = Histogram(
             f"{PREFIX}_request_duration_seconds",
@@ -298,12 +301,14 @@ class HttpMetrics(Collector):
         # These series begin at 0. A rate misses all that a series has at its first scrape.
         timed = [route for route in environment.routes.values() if route.is_timed]
         self._durations = {route.name: durations.labels(route.path) for route in timed}
-        self._requests.update({(route.path, kind): 0 for route in timed for kind in (2, 4, 5)})
+        kinds = "2xx", "4xx", "5xx", *map(str, ORDINARY)
+        self._requests.update({(route.path, kind): 0 for route in timed for kind in kinds})
         environment.registry.register(self)
 
     def observe(self, route: Route | None, status: int, seconds: float) -> None:
         """Record a completed request. `route` is None if it matched none."""
-        self._requests[NO_ROUTE if route is None else route.path, status // 100] += 1
+        kind = str(status) if route is not None and status in ORDINARY else f"{status // 100}xx"
+        self._requests[NO_ROUTE if route is None else route.path, kind] += 1
         if route is not None and route.name in self._durations:
             self._durations[route.name].observe(seconds)
 
@@ -311,11 +316,11 @@ class HttpMetrics(Collector):
         counts, queue = self._environment.metrics, self._environment.admission.queue
         requests = CounterMetricFamily(
             f"{PREFIX}_requests",
-            "Completed requests, by route and status class.",
+            "Completed requests, by route and status class. 404 and 409 of a route count apart.",
             labels=["route", "status"],
         )
-        for (route, status_class), count in self._requests.items():
-            requests.add_metric([route, f"{status_class}xx"], count)
+        for (route, kind), count in self._requests.items():
+            requests.add_metric([route, kind], count)
         yield requests
         yield gauge("http_requests_in_flight", "Requests in progress.", counts.in_flight)
         yield gauge("http_requests_waiting", "Requests that wait to start.", queue.waiting)
