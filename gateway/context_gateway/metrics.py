@@ -23,7 +23,7 @@ class Metrics:
         self.recordings = self._counter("recordings", "Answers to record, by result.", "outcome")
         for outcome in ("ok", "skipped", "failed"):
             self.recordings.labels(outcome)
-        for outcome in ("ok", "overflow", "refused", "failed", "cancelled"):
+        for outcome in ("ok", "overflow", "refused", "rate_limited", "failed", "cancelled"):
             self.calls.labels(outcome)
         self.upstream_up = Gauge(
             f"{PREFIX}_upstream_up",

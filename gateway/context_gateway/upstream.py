@@ -469,6 +469,8 @@ def _outcome(error: ApiError) -> str:
     """Return the `outcome` label in the metrics for a model call that failed with `error`."""
     if isinstance(error, Overflow):
         return "overflow"
+    if error.status == 429:
+        return "rate_limited"
     return "failed" if error.status >= 500 else "refused"
 
 

@@ -46,6 +46,12 @@ class Metrics:
         self.clusters = Gauge(
             "contextstore_operator_clusters", "Managed clusters.", registry=self.registry
         )
+        self.reconciled = Gauge(
+            "contextstore_operator_cluster_reconciled",
+            "1 if the last reconcile of a cluster ran to its end.",
+            ["cluster_namespace", "context_cluster"],
+            registry=self.registry,
+        )
         self.oldest = Gauge(
             "contextstore_operator_oldest_reconcile_seconds",
             "Age of the oldest last reconcile of a cluster.",
@@ -57,11 +63,12 @@ class _ClusterLoop:
     """Runs the reconciles of one cluster."""
 
     def __init__(
-        self, environment: OperatorEnvironment, namespace: str, name: str, reconciles: Counter
+        self, environment: OperatorEnvironment, namespace: str, name: str, metrics: Metrics
     ) -> None:
         self.name = f"{namespace}/{name}"
         self._reconciler = ClusterReconciler(environment, namespace, name)
-        self._clock, self._reconciles = environment.clock, reconciles
+        self._clock, self._reconciles = environment.clock, metrics.reconciles
+        self._reconciled = metrics.reconciled.labels(namespace, name)
         self._wake = asyncio.Event()
         self._failures = 0
         self.reconciled_at = environment.clock()
@@ -82,6 +89,7 @@ class _ClusterLoop:
             while True:
                 self._wake.clear()
                 result = await self._reconcile()
+                self._reconciled.set(not self._failures)
                 if result.is_gone:
                     return
                 with suppress(TimeoutError):
@@ -226,7 +234,7 @@ class Manager:
                 )
 
     def _start(self, namespace: str, name: str) -> None:
-        loop = _ClusterLoop(self._environment, namespace, name, self.metrics.reconciles)
+        loop = _ClusterLoop(self._environment, namespace, name, self.metrics)
         self._loops[namespace, name] = loop
         self.metrics.clusters.set(len(self._loops))
         task = asyncio.get_running_loop().create_task(
@@ -238,4 +246,5 @@ class Manager:
     async def _run(self, key: Key, loop: _ClusterLoop) -> None:
         await loop.run()
         del self._loops[key]
+        self.metrics.reconciled.remove(*key)
         self.metrics.clusters.set(len(self._loops))

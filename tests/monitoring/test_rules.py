@@ -22,6 +22,7 @@ FAST, BELOW_5_S, TIMED = (
     f'http_request_duration_seconds_bucket le="{bound}"' for bound in ("0.01", "5", "+Inf")
 )
 BACKUP, STORED = "last_backup_timestamp_seconds", 'key_storage_bytes key="k"'
+CALLS, RECORDINGS = "gateway_upstream_calls_total outcome=", "gateway_recordings_total outcome="
 
 WELL: Values = {
     "ready": 1,
@@ -32,6 +33,11 @@ WELL: Values = {
     **{f'service_healthy service="{service}"': 1 for service in OutsideService},
     "gateway_upstream_up": 1,
     "gateway_store_up": 1,
+    'gateway_requests_total status="200"': "0+100x40",
+    'gateway_requests_total status="429"': "0+50x40",  # the limit of a key
+    f'{CALLS}"ok"': "0+100x40",
+    f'{RECORDINGS}"ok"': "0+100x40",
+    "operator_clusters": 1,
     "archive_late": 0,
     BACKUP: 0,
     STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
@@ -73,6 +79,9 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "NodeNotReady": ({"ready": 0}, ()),
     "GatewayDown": ({"gateway_store_up": "1x9 stale"}, ()),
     "GatewayNotHealthy": ({"gateway_upstream_up": 0}, ()),
+    "GatewayRequestsFailing": ({'gateway_requests_total status="503"': "0+10x40"}, ()),
+    "GatewayRecordingsFailing": ({f'{RECORDINGS}"failed"': "0+10x40"}, ()),
+    "OperatorDown": ({"operator_clusters": "1x9 stale"}, ()),
     **{
         f"{service.capitalize()}NotHealthy": ({f'service_healthy service="{service}"': 0}, ())
         for service in OutsideService
@@ -159,11 +168,18 @@ def test_each_alert_fires_in_its_condition_and_only_there(tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_a_dead_cluster_gets_an_alert_while_another_one_responds(tmp_path: Path) -> None:
     other, ready = node(OTHER_N1), f"contextstore_ready{{{N1}}}"
-    named = 'job="contextstore-2"'
+    never = {
+        f'up{{job="{role}",contextstore="{role}"}}': 0 for role in ("node", "gateway", "operator")
+    }
+    unknown = {'up{job="contextstore-db"}': 0, 'up{job="api-gateway"}': 1}
     stories = [
         story("its targets vanish", {**other, ready: "1x9 stale"}, f"Down {OURS}"),
-        story("it never responded", {**other, f"up{{{named}}}": 0}, f"Down {named}"),
-        story("another program is down", {**other, 'up{job="postgres"}': 0}),
+        story(
+            "they never responded",
+            {**other, **never},
+            *('Down job="node"', 'GatewayDown job="gateway"', 'OperatorDown job="operator"'),
+        ),
+        story("other programs have similar names", {**other, **unknown}),
         story("it returns", {**other, ready: "1x9 stale _x9 1x20"}),
     ]
     check(tmp_path, ALERTS, stories)
@@ -194,11 +210,18 @@ def test_the_operators_rules_tell_two_clusters_of_one_name_apart(tmp_path: Path)
     # Its pods have the prefix of ours.
     others = node(other_pod, never) | node('namespace="a",job="x",pod="demo-2-0"')
     own = 'context_cluster="demo",team="ai"'
+    reconciled = (
+        'contextstore_operator_cluster_reconciled{cluster_namespace="%s",context_cluster="demo"}'
+    )
     stories = [
         story("all is well", others | node(pod, on_time)),
         story("no pod exists", others, f'Down namespace="a",job="a/demo",{own}'),
         story("a backup is late", others | node(pod), f"BackupOverdue {OURS},{own}"),
-        story("none was made", others | node(pod, never), f"BackupMissing {OURS},{own}"),
+        story(
+            "the operator fails for one",
+            others | node(pod, on_time) | {reconciled % "a": 0, reconciled % "b": 1},
+            f"OperatorDown {OURS},{own}",
+        ),
         story("the first is not due", others | node(pod, never), at="9m"),
         story(
             "a pod is not ready",
@@ -207,6 +230,21 @@ def test_the_operators_rules_tell_two_clusters_of_one_name_apart(tmp_path: Path)
         ),
     ]
     check(tmp_path, file, stories)
+
+
+@pytest.mark.slow
+def test_each_alert_that_only_the_operator_writes_fires(tmp_path: Path) -> None:
+    """The test of `CONDITIONS` has all others."""
+    target = alerts.Target("a", "demo", 1, 600, {}, tuple(alerts.STATUS_ALERTS), has_gateway=True)
+    shared = {rule["alert"] for rule in rules()}
+    own = [rule for rule in alerts.rules("", target)[1:] if rule["alert"] not in shared]
+    file = tmp_path / "rules.yml"
+    file.write_text(yaml.safe_dump({"groups": [{"name": "a", "rules": own}]}))
+    names = [str(rule["alert"]).removeprefix("ContextStore") for rule in own]
+    assert "BackupMissing" in names
+    firing = [f'{name} {OURS},context_cluster="demo"' for name in names]
+    series = node(f'{N1},pod="demo-0"', {"ready": "1x70"})
+    check(tmp_path, file, [story("all problems at once", series, *firing, at="65m")])
 
 
 @pytest.mark.slow

@@ -45,7 +45,8 @@ def queries(shown: dict[str, Any]) -> list[str]:
 
 
 def test_every_query_and_alert_uses_an_existing_metric() -> None:
-    rules = [rule["expr"] for rule in monitors.rules(cluster())["spec"]["groups"][0]["rules"]]
+    own = cluster(gateway={"upstream": "http://model"})
+    rules = [rule["expr"] for rule in monitors.rules(own)["spec"]["groups"][0]["rules"]]
     asked = {
         name
         for text in (*queries(SHOWN), *rules)
@@ -91,18 +92,24 @@ def test_what_is_bad_is_red_and_what_is_unknown_is_grey() -> None:
     def colours(title: str, *values: float) -> list[str]:
         return [show(TILES[title], value).colour for value in values]
 
-    assert colours("Health", 0, 1, 2, 3) == ["green", "orange", "red", "red"]
+    assert colours("Health", *range(6)) == ["green", "orange", *["red"] * 4]
     assert colours("Disk", 0.5, 0.8, 0.9) == ["green", "orange", "red"]
     assert colours("Backups", -1, 0, 1) == ["orange", "green", "red"]
     assert {show(panel, None).colour for panel in TILES.values()} == {GREY}
     assert all(panel["targets"][0]["instant"] for panel in TILES.values())
 
 
+def test_no_graph_invents_a_value_and_no_query_guesses_the_name_of_a_job() -> None:
+    graphs = {"panels": [one for one in all_panels(SHOWN) if one["type"] == "timeseries"]}
+    assert not [query for query in queries(graphs) if " or " in query]
+    assert "job=~" not in str([queries(SHOWN), alerts.rules("")])
+
+
 def test_every_rate_spans_four_scrapes_of_the_longest_interval_whatever_the_source_says() -> None:
     assert documented_config()["scrape_configs"][0]["scrape_interval"] == "15s"
     for panel in all_panels(SHOWN):
         for target in panel["targets"]:
-            for span in re.findall(r"\[([^]:]+)\]\)", target["expr"]):
+            for span in re.findall(r"\[([^]:]+)\]\)", target["expr"].replace("[1d]", "")):
                 assert span == "5m" or rate_interval_s(target) >= 4 * 60, panel["title"]
 
 
@@ -114,7 +121,7 @@ def test_each_cluster_has_its_own_dashboard() -> None:
     assert all(len(made["uid"]) <= 40 for made in shown), "Grafana allows 40 characters"
     assert not set(one["data"]) & set(other["data"])
     for query in queries(shown[0]):
-        assert 'namespace="apps",pod=~"demo-[0-9]+"' in query
+        assert 'namespace="apps",pod=~"demo-' in query or "contextstore_operator_" in query
         assert "$" not in query.replace("$__rate_interval", "")
 
 

@@ -616,7 +616,8 @@ def test_the_chart_can_be_linted_and_rendered() -> None:
 def test_every_alert_leads_to_a_section_of_the_runbook_that_the_nodes_serve() -> None:
     page = (ROOT / "node/context_node/http/pages/runbook.html").read_text("utf-8")
     assert page == tool("runbook_page").page(), "run `make generate`"
-    rules = monitors.rules(cluster())["spec"]["groups"][0]["rules"]
+    own = cluster(gateway={"upstream": "http://model"})
+    rules = monitors.rules(own)["spec"]["groups"][0]["rules"]
     named = [rule["annotations"]["runbook_url"] for rule in rules if "alert" in rule]
     assert all(url.startswith("http://demo.apps.svc:4000/runbook#") for url in named)
     sections = [url.partition("#")[2] for url in (*named, QUORUM_RUNBOOK)]

@@ -22,6 +22,7 @@ from grafana_foundation_sdk.models.dashboard import (
     VariableSort,
 )
 
+from context_operator.resources.dashboard import CHOSEN
 from dashboard import details, first_screen
 from dashboard.panels import SOURCE
 
@@ -42,11 +43,13 @@ def build(*, has_operator: bool) -> dict[str, Any]:
         .with_variable(DatasourceVariable("datasource").label("Data source").type("prometheus"))
         .with_variable(_choice("job", "Cluster", f"{{{CLUSTERS}}}"))
         .with_variable(_choice("namespace", "Namespace", f'{{{CLUSTERS},job="$job"}}'))
+        .with_variable(_choice("context_cluster", "Name", f"{{{CLUSTERS},{CHOSEN}}}"))
     )
     numbers = iter(range(1, 1000))
-    for line in first_screen.lines():
-        for panel in line:
-            board.with_panel(panel.id(next(numbers)).span(COLUMNS // len(line)))
+    for line in first_screen.lines(has_operator=has_operator):
+        for position, panel in enumerate(line):
+            # The widths add up to a full line.
+            board.with_panel(panel.id(next(numbers)).span((COLUMNS + position) // len(line)))
     for title, graphs in details.rows(has_operator=has_operator):
         row = Row(title).id(next(numbers))
         for graph in graphs:

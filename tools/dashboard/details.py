@@ -29,7 +29,7 @@ def _usage() -> list[Panel]:
     def tokens(kinds: str, by: str = "job", only: str = "") -> str:
         return rate("model_tokens_total", by, f'kind=~"{kinds}"{only}')
 
-    off, read = "no usage is reported", tokens("input")
+    off, read = "No usage is reported", tokens("input")
     summaries = tokens("input|output", only=',purpose="summary"')
     return [
         graph(
@@ -53,7 +53,7 @@ def _usage() -> list[Panel]:
         ),
         graph(
             "Input by key",
-            "Tokens per second, by the id of the key.",
+            "Tokens per second, by the name of a ContextKey, or else the id of the key.",
             "short",
             Line(tokens("input", "key", ',purpose="answer"'), "{{key}}", off),
         ),
@@ -61,31 +61,38 @@ def _usage() -> list[Panel]:
             "Tokens of summaries",
             "Per second, for the calls that policies make.",
             "short",
-            Line(summaries, "summaries", "no summaries"),
+            Line(summaries, "summaries", "No summaries"),
         ),
     ]
 
 
 def _requests() -> list[Panel]:
     errors = rate("http_requests_total", "status", f'{API},status=~"4xx|5xx"')
+    ordinary = rate("http_requests_total", "status", f'{API},status=~"404|409"')
     return [
         graph(
             "Requests by route",
             "",
             "reqps",
-            Line(f"{rate('http_requests_total', 'route')} > 0", "{{route}}", "no requests"),
+            Line(f"{rate('http_requests_total', 'route')} > 0", "{{route}}", "No requests"),
         ),
         graph(
             "Latency p99 by route",
             "",
             "s",
-            Line(latency(0.99, "route, le"), "{{route}}", "no requests"),
+            Line(latency(0.99, "route, le"), "{{route}}", "No requests"),
         ),
         graph(
             "Error responses",
             "4xx are errors of clients, 5xx errors of the service or overload.",
             "reqps",
             Line(errors, "{{status}}"),
+        ),
+        graph(
+            "Not found and conflicts",
+            "Normal for clients, such as the gateway, that look up chats and write on a condition.",
+            "reqps",
+            Line(ordinary, "{{status}}"),
         ),
         graph(
             "Refused requests",
@@ -149,7 +156,7 @@ def _disks() -> list[Panel]:
             Line(f"sum by (instance) ({series('shard_size_bytes')})"),
         ),
         graph("fsyncs", "Commits of the log.", "ops", Line(rate("log_commits_total"))),
-        graph("Records per fsync", "", "none", Line(records, without="no writes")),
+        graph("Records per fsync", "", "none", Line(records, without="No writes")),
         graph("Duration of an fsync", "Running mean.", "s", Line(series("commit_mean_seconds"))),
         graph(
             "Data to replay after a restart",
@@ -174,10 +181,10 @@ def _contexts() -> list[Panel]:
 
 
 def _tenants() -> list[Panel]:
-    off = "no keys with limits"
+    off = "No keys with limits"
     used = f"sum by (key) ({series('key_storage_bytes')})"
     share = f"{used} / max by (key) ({series('key_storage_limit_bytes')})"
-    about = "By the id of the key; `contextstore keys list` has their names."
+    about = "By the name of a ContextKey, or else the id that `contextstore keys list` shows."
     return [
         graph(
             "Requests by key",
@@ -223,7 +230,7 @@ def _shards() -> list[Panel]:
             "Lost leaderships",
             "`handed_over` is intended. Otherwise a node died, paused or was isolated.",
             "ops",
-            Line(rate("leaderships_lost_total", "reason"), "{{reason}}", "none"),
+            Line(rate("leaderships_lost_total", "reason"), "{{reason}}", "No node reports"),
             Line(rate("pauses_total"), "{{instance}} paused"),
         ),
         graph(
@@ -247,7 +254,11 @@ def _services() -> list[Panel]:
             "Failed calls",
             "By service and cause.",
             "ops",
-            Line(rate("service_failures_total", "service, cause"), "{{service}} {{cause}}", "none"),
+            Line(
+                rate("service_failures_total", "service, cause"),
+                "{{service}} {{cause}}",
+                "No failures are reported",
+            ),
         ),
     ]
 
@@ -256,7 +267,8 @@ def _gateway() -> list[Panel]:
     def by(label: str, metric: str) -> str:
         return f"sum by ({label}) (rate(contextstore_gateway_{metric}{{{GATEWAYS}}}{OVER_TIME}))"
 
-    off, slow = "no gateway", f"histogram_quantile(0.99, {by('le', 'window_seconds_bucket')}) >= 0"
+    off = "No gateway reports this"
+    slow = f"histogram_quantile(0.99, {by('le', 'window_seconds_bucket')}) >= 0"
     return [
         graph(
             "Gateway responses",
@@ -271,6 +283,12 @@ def _gateway() -> list[Panel]:
             Line(by("outcome", "upstream_calls_total"), "{{outcome}}", off),
         ),
         graph(
+            "Recordings of chats",
+            "A chat is skipped until it has a second answer.",
+            "ops",
+            Line(by("outcome", "recordings_total"), "{{outcome}}", off),
+        ),
+        graph(
             "Tokens of the model",
             "Per second. The cached ones are a part of the input.",
             "none",
@@ -280,7 +298,7 @@ def _gateway() -> list[Panel]:
             "Time before the model is asked, p99",
             "To store the input and to get its window.",
             "s",
-            Line(slow, "p99", "no requests"),
+            Line(slow, "p99", off),
         ),
         graph(
             "Gateway cache",
@@ -292,7 +310,7 @@ def _gateway() -> list[Panel]:
 
 
 def _archive() -> list[Panel]:
-    off = "no archive"
+    off = "No archive"
     return [
         graph(
             "Backlog",
@@ -330,7 +348,7 @@ def _compactors() -> list[Panel]:
 
 
 def _operator() -> list[Panel]:
-    off = "none: is metrics.podMonitor set in the chart?"
+    off = "No operator reports this. Is metrics.podMonitor set in the chart?"
     reconciles = f"sum by (outcome) (rate(contextstore_operator_reconciles_total{OVER_TIME}))"
     return [
         graph("Reconciles", "All clusters.", "ops", Line(reconciles, "{{outcome}}", off)),

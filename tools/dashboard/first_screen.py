@@ -4,8 +4,20 @@ and what does it hold?"""
 from grafana_foundation_sdk.builders import stat, timeseries
 
 from context_node.control.health.services import OutsideService
-from context_operator.resources.alerts import API, ERROR_SHARE_MAX, LATENCY_S_MAX
-from context_operator.resources.dashboard import BACKUP_AGE_MAX, CHOSEN
+from context_operator.resources.alerts import (
+    API,
+    ERROR_SHARE_MAX,
+    LATENCY_S_MAX,
+    gateway_faults,
+    operator_down,
+)
+from context_operator.resources.dashboard import (
+    BACKUP_AGE_MAX,
+    CHOSEN,
+    GATEWAYS,
+    HAS_GATEWAY,
+    OPERATOR,
+)
 from dashboard.panels import (
     BLUE,
     GREEN,
@@ -28,14 +40,18 @@ NONE = -1
 IDLE = {NONE: ("No requests", BLUE)}
 NEVER = {NONE: ("Never", ORANGE)}
 
+FAULTS = gateway_faults(GATEWAYS)
+GATEWAY_DOWN = f"{HAS_GATEWAY} unless on () contextstore_gateway_store_up{{{GATEWAYS}}} == 1"
+GATEWAY_FAILS = f"{FAULTS.model} or {FAULTS.requests}"
 
-def lines() -> list[list[stat.Panel] | list[timeseries.Panel]]:
+
+def lines(*, has_operator: bool) -> list[list[stat.Panel | timeseries.Panel]]:
     """The panels, line by line."""
     return [
-        [*_health(), *_speed()],
-        [*_use(), *_backups()],
+        [*_health(), _gateway(), *_speed()],
+        [*_use(), *_backups(), *([_operator()] if has_operator else [])],
         [*_services(), *_contents()],
-        _graphs(),
+        [*_graphs()],
     ]
 
 
@@ -46,6 +62,8 @@ def _health() -> list[stat.Panel]:
         f"up{{{CHOSEN}}} == 0",
         f"{series('shards_under_replicated')} > 0",
         f"{series('service_healthy')} == 0",
+        FAULTS.recordings,
+        f"({operator_down(OPERATOR)})",
     )
     ready, known = f"(sum({series('ready')}) or vector(0))", series("cluster_nodes")
     # While no node responds, the last number that one has reported.
@@ -53,12 +71,13 @@ def _health() -> list[stat.Panel]:
     # A partitioned node takes all others for dead. Where one node sees a leader, there is one.
     state = (
         f"2 * group(min({series('shards_leaderless')}) > 0)"
+        f" or 4 * group({GATEWAY_DOWN}) or 5 * group({GATEWAY_FAILS})"
         f" or group({' or '.join(signs)}) or vector(0)"
     )
     return [
         tile(
             "Health",
-            "Degraded: it serves, but see Conditions and the outside services. Quorum lost: some"
+            "Degraded: it serves, but see Conditions and the other tiles. Quorum lost: some"
             " shards take no writes. Down: no node is ready, or Prometheus reaches none.",
             f"{while_serving(state)} or vector(3)",
             names={
@@ -66,6 +85,8 @@ def _health() -> list[stat.Panel]:
                 1: ("Degraded", ORANGE),
                 2: ("Quorum lost", RED),
                 3: ("Down", RED),
+                4: ("Gateway down", RED),
+                5: ("Gateway failing", RED),
             },
         ),
         tile(
@@ -83,6 +104,38 @@ def _health() -> list[stat.Panel]:
             colours={0: GREEN, 1: ORANGE},
         ),
     ]
+
+
+def _gateway() -> stat.Panel:
+    return tile(
+        "Gateway",
+        "Down: none runs and reaches the store. Failing: the model's server fails, or more than 5 %"
+        " of the requests in 5 minutes got 5xx or the model's 429.",
+        while_serving(
+            f"3 * group({GATEWAY_DOWN}) or 2 * group({GATEWAY_FAILS}) or group({FAULTS.recordings})"
+            f" or 0 * {HAS_GATEWAY} or vector({NONE})"
+        ),
+        names={
+            NONE: ("Not configured", BLUE),
+            0: ("Healthy", GREEN),
+            1: ("Not recording", ORANGE),
+            2: ("Failing", RED),
+            3: ("Down", RED),
+        },
+    )
+
+
+def _operator() -> stat.Panel:
+    return tile(
+        "Operator",
+        "Down: none reconciles this cluster. Not scraped: set metrics.podMonitor in the chart.",
+        while_serving(
+            f"({operator_down(OPERATOR)})"
+            f" or 0 * group(contextstore_operator_cluster_reconciled{{{OPERATOR}}})"
+            f" or vector({NONE})"
+        ),
+        names={NONE: ("Not scraped", ORANGE), 0: ("Healthy", GREEN), 1: ("Down", RED)},
+    )
 
 
 def _speed() -> list[stat.Panel]:
@@ -223,15 +276,15 @@ def _graphs() -> list[timeseries.Panel]:
             "1 for each condition of a node, by name. `contextstore cluster status` and /runbook"
             " of each node say what to do.",
             "none",
-            Line(conditions, "{{node}} {{condition}}", without="none"),
+            Line(conditions, "{{node}} {{condition}}", without="No conditions are reported"),
             red_from=1,
         ),
         graph(
             "Latency",
-            "Without streams and exports. 0 without requests.",
+            "Without streams and exports.",
             "s",
-            Line(latency(0.5), "p50", without="no requests"),
-            Line(latency(0.99), "p99", without="no requests"),
+            Line(latency(0.5), "p50", without="No requests"),
+            Line(latency(0.99), "p99", without="No requests"),
             red_from=LATENCY_S_MAX,
         ),
     ]

@@ -7,7 +7,6 @@ Three defaults of Grafana would mislead, so no panel has them:
   have a minimum step of a minute, which makes it at least four minutes.
 """
 
-import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -35,7 +34,7 @@ class Line(NamedTuple):
     query: str
     legend: str = "{{instance}}"
     without: str = ""
-    """For a query that may rightly have no series: the name of a line at 0 that says so."""
+    """For a query that may rightly have no series: what the panel says while it is empty."""
 
 
 def series(metric: str, only: str = "") -> str:
@@ -123,22 +122,14 @@ def graph(
         )
     )
     for name, line in zip("ABCD", lines, strict=False):
-        target = prometheus.Dataquery().ref_id(name).expr(_query(line)).range()
+        target = prometheus.Dataquery().ref_id(name).expr(line.query).range()
         panel.with_target(target.legend_format(line.legend).interval("1m"))
+        if line.without:
+            panel.no_value(line.without)
     if red_from is not None:
         area = common.GraphThresholdsStyleConfig().mode(styles.GraphThresholdsStyleMode.AREA)
         panel.thresholds(_thresholds("transparent", {red_from: RED})).thresholds_style(area)
     return panel
-
-
-def _query(line: Line) -> str:
-    if not line.without:
-        return line.query
-    # Not `vector(0)`: while no node responds, it is not known that nothing happens.
-    zero = f"0 * max({series('ready')})"
-    if label := re.search(r"{{(\w+)}}", line.legend):
-        zero = f'label_replace({zero}, "{label[1]}", "{line.without}", "", "")'
-    return f"({line.query}) or on () {zero}"
 
 
 def _thresholds(lowest: str, colours: Mapping[float, str]) -> ThresholdsConfig:

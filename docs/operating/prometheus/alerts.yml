@@ -161,7 +161,7 @@ groups:
       summary: The machine of {{ $labels.node }} holds a majority of some shards.
       runbook_url: http://127.0.0.1:4000/runbook#one-machine-holds-a-majority
   - alert: ContextStoreDown
-    expr: group by (namespace, job) (present_over_time(contextstore_ready[1d]) or up{job=~"contextstore.*"} or (up and on (namespace, job) ALERTS{alertname="ContextStoreDown"})) unless on (namespace, job) contextstore_ready
+    expr: group by (namespace, job) (present_over_time(contextstore_ready[1d]) or up{contextstore="node"} or (up and on (namespace, job) ALERTS{alertname="ContextStoreDown",context_cluster=""})) unless on (namespace, job) contextstore_ready
     for: 1m
     labels:
       severity: critical
@@ -256,22 +256,46 @@ groups:
     annotations:
       summary: 'Summaries or webhooks keep failing: windows lose their oldest turns instead.'
       runbook_url: http://127.0.0.1:4000/runbook#summaries-or-webhooks-fail
-  - alert: ContextStoreGatewayNotHealthy
-    expr: min by (namespace, job) (contextstore_gateway_upstream_up{job!=""}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{job!="",outcome="failed"}[5m])) / sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{job!=""}[5m])) > 0.05
-    for: 5m
-    labels:
-      severity: critical
-    annotations:
-      summary: The gateway's calls of the model fail.
-      runbook_url: http://127.0.0.1:4000/runbook#the-gateway-does-not-reach-the-model
   - alert: ContextStoreGatewayDown
-    expr: group by (namespace, job) (present_over_time(contextstore_gateway_store_up{job!=""}[1d]) or up{job=~".*gateway.*"}) unless on (namespace, job) contextstore_gateway_store_up{job!=""} == 1
+    expr: group by (namespace, job) (present_over_time(contextstore_gateway_store_up{}[1d]) or up{contextstore="gateway"} or (up and on (namespace, job) ALERTS{alertname="ContextStoreGatewayDown",context_cluster=""})) unless on (namespace, job) contextstore_gateway_store_up{} == 1
     for: 2m
     labels:
       severity: critical
     annotations:
       summary: No gateway runs and reaches the store.
       runbook_url: http://127.0.0.1:4000/runbook#the-gateway-is-down
+  - alert: ContextStoreGatewayNotHealthy
+    expr: min by (namespace, job) (contextstore_gateway_upstream_up{}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{}[5m])) > 0) > 0.05
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: The gateway's calls of the model fail.
+      runbook_url: http://127.0.0.1:4000/runbook#the-gateway-does-not-reach-the-model
+  - alert: ContextStoreGatewayRequestsFailing
+    expr: sum by (namespace, job) (rate(contextstore_gateway_requests_total{status=~"5.."}[5m]) or rate(contextstore_gateway_upstream_calls_total{outcome="rate_limited"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_requests_total{}[5m])) > 0) > 0.05 and on (namespace, job) contextstore_gateway_store_up{} == 1 unless on (namespace, job) (min by (namespace, job) (contextstore_gateway_upstream_up{}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{}[5m])) > 0) > 0.05)
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: '{{ $value | humanizePercentage }} of the gateway''s requests get 5xx, or the model''s 429.'
+      runbook_url: http://127.0.0.1:4000/runbook#the-gateways-requests-fail
+  - alert: ContextStoreGatewayRecordingsFailing
+    expr: sum by (namespace, job) (rate(contextstore_gateway_recordings_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_recordings_total{outcome!="skipped"}[5m])) > 0) > 0.05 and on (namespace, job) contextstore_gateway_store_up{} == 1
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $value | humanizePercentage }} of the gateway''s recordings of chats fail.'
+      runbook_url: http://127.0.0.1:4000/runbook#chats-are-not-recorded
+  - alert: ContextStoreOperatorDown
+    expr: group by (namespace, job) (present_over_time(contextstore_operator_clusters[1d]) or up{contextstore="operator"} or (up and on (namespace, job) ALERTS{alertname="ContextStoreOperatorDown",context_cluster=""})) unless on (namespace, job) contextstore_operator_clusters
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: 'No operator works: backups wait, and deleted keys stay valid.'
+      runbook_url: http://127.0.0.1:4000/runbook#the-operator-is-down
   - alert: ContextStoreArchiveLate
     expr: max by (namespace, job) (contextstore_archive_late) == 1
     for: 1m

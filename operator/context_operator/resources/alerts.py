@@ -4,11 +4,13 @@ Nodes name their conditions (`NodeCondition`), so most alerts only select one. E
 condition and not in others: where shards have lost their quorum, the nodes that are unreachable
 need no alerts of their own. Errors and latency are symptoms, and may accompany a condition.
 
-A cluster is a pair of the labels `namespace` and `job`. Every alert keeps both.
+A cluster is a pair of the labels `namespace` and `job`. Every alert keeps both. No rule depends on
+the name of a job.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from context_node.control.health import conditions
 from context_node.control.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
@@ -78,6 +80,11 @@ class Target:
     def gateway_matchers(self) -> str:
         return f'namespace="{self.namespace}",pod=~"{self.name}-gateway-[a-z0-9]+-[a-z0-9]+"'
 
+    @property
+    def operator_matchers(self) -> str:
+        """Select what the operator reports about it."""
+        return f'cluster_namespace="{self.namespace}",context_cluster="{self.name}"'
+
 
 @dataclass(frozen=True, slots=True)
 class Alert:
@@ -89,6 +96,14 @@ class Alert:
     severity: str
     summary: str
     section: str
+
+
+class GatewayFaults(NamedTuple):
+    """Queries that have a series while gateways have the fault. The dashboard uses them too."""
+
+    model: str
+    requests: str
+    recordings: str
 
 
 CONDITION_ALERTS = {
@@ -178,7 +193,15 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
     if target is not None:
         own = {"namespace": target.namespace, "context_cluster": target.name}
         recorded["labels"], labels = own, {**target.labels, **own}
-    groups = (_of_nodes, _of_shards, _of_requests, _of_services, _of_copies)
+    groups = (
+        _of_nodes,
+        _of_shards,
+        _of_requests,
+        _of_services,
+        _of_gateways,
+        _of_operator,
+        _of_copies,
+    )
     found: list[Rule] = [
         {
             "alert": f"ContextStore{alert.name}",
@@ -191,6 +214,37 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
         for alert in group(target)
     ]
     return [recorded, *found]
+
+
+def gateway_faults(matchers: str) -> GatewayFaults:
+    """The queries for the gateways with these label matchers, which may be empty."""
+
+    def rate(metric: str, only: str = "") -> str:
+        selected = ",".join(filter(None, (matchers, only)))
+        return f"rate(contextstore_gateway_{metric}_total{{{selected}}}{WINDOW})"
+
+    def exceeds(part: str, whole: str) -> str:
+        return (
+            f"sum by ({CLUSTER}) ({part}) / (sum by ({CLUSTER}) ({whole}) > 0) > {ERROR_SHARE_MAX}"
+        )
+
+    unreachable = f"min by ({CLUSTER}) (contextstore_gateway_upstream_up{{{matchers}}}) == 0"
+    failed = exceeds(rate("upstream_calls", 'outcome="failed"'), rate("upstream_calls"))
+    # Not every 429: a key that exceeds its own limit is no fault of the service.
+    errors = rate("requests", 'status=~"5.."'), rate("upstream_calls", 'outcome="rate_limited"')
+    lost, tried = rate("recordings", 'outcome="failed"'), rate("recordings", 'outcome!="skipped"')
+    return GatewayFaults(
+        model=f"{unreachable} or {failed}",
+        requests=exceeds(" or ".join(errors), rate("requests")),
+        recordings=exceeds(lost, tried),
+    )
+
+
+def operator_down(matchers: str) -> str:
+    """A query that has a series if an operator has reported on a cluster within a day, and none
+    reconciles it now. An operator that Prometheus has never scraped gives none."""
+    reconciled = f"contextstore_operator_cluster_reconciled{{{matchers}}}"
+    return f"group(present_over_time({reconciled}[1d])) unless on () {reconciled} == 1"
 
 
 def _of_nodes(target: Target | None) -> Iterator[Alert]:
@@ -208,7 +262,7 @@ def _of_nodes(target: Target | None) -> Iterator[Alert]:
         # The job is that of the PodMonitor.
         f'label_replace(absent({ready}), "job", "{target.namespace}/{target.name}", "", "")'
         if target
-        else f"{_KNOWN} unless on ({CLUSTER}) {ready}",
+        else f"{_expected('node', ready, 'Down')} unless on ({CLUSTER}) {ready}",
         "1m",
         "critical",
         "No node responds.",
@@ -235,15 +289,6 @@ def _of_nodes(target: Target | None) -> Iterator[Alert]:
         "{{ $labels.instance }} has found corrupt data. Its disk may be failing.",
         RUNBOOK[NodeCondition.DATA_CORRUPT],
     )
-
-
-_KNOWN = (
-    f"group by ({CLUSTER}) (present_over_time(contextstore_ready[1d])"
-    ' or up{job=~"contextstore.*"}'
-    f' or (up and on ({CLUSTER}) ALERTS{{alertname="ContextStoreDown"}}))'
-)
-"""The clusters that should respond: those that did within a day, even if their targets have
-vanished; jobs with our name, even if they never did; and those that are down and have targets."""
 
 
 def _of_shards(target: Target | None) -> Iterator[Alert]:
@@ -311,30 +356,60 @@ def _of_services(target: Target | None) -> Iterator[Alert]:
         healthy = _series(target, "service_healthy", f'service="{service}"')
         expression = f"min by ({CLUSTER}) ({healthy}) == 0"
         yield Alert(name, expression, after, severity, summary, SERVICE_RUNBOOK[service])
-    own = target.gateway_matchers if target else 'job!=""'
-    metric = "contextstore_gateway_upstream_calls_total"
-    failed, calls = (
-        f"sum by ({CLUSTER}) (rate({metric}{{{own}{only}}}{WINDOW}))"
-        for only in (',outcome="failed"', "")
+
+
+def _of_gateways(target: Target | None) -> Iterator[Alert]:
+    if target is not None and not target.has_gateway:
+        return
+    own = target.gateway_matchers if target else ""
+    store_up, faults = f"contextstore_gateway_store_up{{{own}}}", gateway_faults(own)
+    yield Alert(
+        "GatewayDown",
+        f"group by ({CLUSTER}) ({_series(target, 'ready')}) unless on () {store_up} == 1"
+        if target
+        else f"{_expected('gateway', store_up, 'GatewayDown')}"
+        f" unless on ({CLUSTER}) {store_up} == 1",
+        "2m",
+        "critical",
+        "No gateway runs and reaches the store.",
+        GATEWAY_DOWN_SECTION,
     )
     yield Alert(
         "GatewayNotHealthy",
-        f"min by ({CLUSTER}) (contextstore_gateway_upstream_up{{{own}}}) == 0"
-        f" or {failed} / {calls} > {ERROR_SHARE_MAX}",
+        faults.model,
         "5m",
         "critical",
         "The gateway's calls of the model fail.",
         GATEWAY_SECTION,
     )
-    store_up = f"contextstore_gateway_store_up{{{own}}}"
+    runs = f"and on ({CLUSTER}) {store_up} == 1"
+    yield Alert(
+        "GatewayRequestsFailing",
+        f"{faults.requests} {runs} unless on ({CLUSTER}) ({faults.model})",
+        "5m",
+        "critical",
+        "{{ $value | humanizePercentage }} of the gateway's requests get 5xx, or the model's 429.",
+        "the-gateways-requests-fail",
+    )
+    yield Alert(
+        "GatewayRecordingsFailing",
+        f"{faults.recordings} {runs}",
+        "5m",
+        "warning",
+        "{{ $value | humanizePercentage }} of the gateway's recordings of chats fail.",
+        "chats-are-not-recorded",
+    )
+
+
+def _of_operator(target: Target | None) -> Iterator[Alert]:
     if target is None:
-        known = f'present_over_time({store_up}[1d]) or up{{job=~".*gateway.*"}}'
-        down = f"group by ({CLUSTER}) ({known}) unless on ({CLUSTER}) {store_up} == 1"
+        runs = "contextstore_operator_clusters"
+        down = f"{_expected('operator', runs, 'OperatorDown')} unless on ({CLUSTER}) {runs}"
     else:
-        down = f"group by ({CLUSTER}) ({_series(target, 'ready')}) unless on () {store_up} == 1"
-    if target is None or target.has_gateway:
-        summary = "No gateway runs and reaches the store."
-        yield Alert("GatewayDown", down, "2m", "critical", summary, GATEWAY_DOWN_SECTION)
+        nodes = f"group by ({CLUSTER}) ({_series(target, 'ready')})"
+        down = f"{nodes} and on () ({operator_down(target.operator_matchers)})"
+    summary = "No operator works: backups wait, and deleted keys stay valid."
+    yield Alert("OperatorDown", down, "5m", "critical", summary, "the-operator-is-down")
 
 
 def _of_copies(target: Target | None) -> Iterator[Alert]:
@@ -373,6 +448,18 @@ def _of_copies(target: Target | None) -> Iterator[Alert]:
             "Backups are scheduled, but none has ever completed.",
             section,
         )
+
+
+def _expected(role: str, metric: str, alert: str) -> str:
+    """The jobs that should have a metric: those that had it within a day, even if their targets
+    have vanished; those whose targets have the label `contextstore` with this role, even if they
+    never responded; and those that have this alert and still have targets."""
+    # The operator's rules have alerts of the same names, with the job of the nodes.
+    fires = f'ALERTS{{alertname="ContextStore{alert}",context_cluster=""}}'
+    return (
+        f'group by ({CLUSTER}) (present_over_time({metric}[1d]) or up{{contextstore="{role}"}}'
+        f" or (up and on ({CLUSTER}) {fires}))"
+    )
 
 
 def _quorum_lost(target: Target | None) -> str:

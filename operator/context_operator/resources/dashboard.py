@@ -18,8 +18,16 @@ LABEL = {"grafana_dashboard": "1"}
 CHOSEN = 'job="$job",namespace="$namespace"'
 """The label matchers of the nodes, in the generated queries."""
 
-GATEWAYS = 'job=~".*gateway.*",namespace="$namespace"'
-"""The same for the gateways."""
+GATEWAYS = 'context_cluster="$context_cluster",namespace="$namespace"'
+OPERATOR = 'cluster_namespace="$namespace",context_cluster="$context_cluster"'
+"""The same for the gateways, and for what the operator reports about the cluster."""
+
+HAS_GATEWAY = (
+    f"group(present_over_time(contextstore_gateway_store_up{{{GATEWAYS}}}[1d])"
+    f' or up{{{GATEWAYS},contextstore="gateway"}}'
+    f' or ALERTS{{{GATEWAYS},alertname="ContextStoreGatewayDown"}})'
+)
+"""Has a series if a gateway should run, in the generated queries."""
 
 BACKUP_AGE_MAX = (
     f"(max({alerts.BACKUP_AGE_MAX}{{{CHOSEN}}}) or vector({alerts.BACKUP_AGE_S_DEFAULT}))"
@@ -34,9 +42,14 @@ def config_map(cluster: Cluster) -> Object:
     body = names.metadata(cluster, names.dashboard(meta.name), more_labels=labels)
     target = monitors.target(cluster)
     age_max_s = target.backup_age_s_max or alerts.BACKUP_AGE_S_DEFAULT
-    text = _shown(
-        f"{target.namespace}/{target.name}", target.matchers, target.gateway_matchers, age_max_s
+    choices = (
+        (BACKUP_AGE_MAX, f"vector({age_max_s})"),
+        (HAS_GATEWAY, f"(vector({target.has_gateway:d}) == 1)"),
+        (CHOSEN, target.matchers),
+        (GATEWAYS, target.gateway_matchers),
+        (OPERATOR, target.operator_matchers),
     )
+    text = _shown(f"{target.namespace}/{target.name}", choices)
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -46,14 +59,10 @@ def config_map(cluster: Cluster) -> Object:
 
 
 @lru_cache(maxsize=32)
-def _shown(name: str, matchers: str, gateways: str, age_max_s: int) -> str:
+def _shown(name: str, choices: tuple[tuple[str, str], ...]) -> str:
     """The JSON of a dashboard. Each reconcile asks for it."""
     text = _generated()
-    for general, own in (
-        (BACKUP_AGE_MAX, f"vector({age_max_s})"),
-        (CHOSEN, matchers),
-        (GATEWAYS, gateways),
-    ):
+    for general, own in choices:
         text = text.replace(_escaped(general), _escaped(own))
     shown = json.loads(text)
     variables = [one for one in shown["templating"]["list"] if one["type"] == "datasource"]

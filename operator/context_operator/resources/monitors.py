@@ -33,6 +33,7 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
                             "regex": "(https?)",
                             "targetLabel": "__scheme__",
                         },
+                        _cluster_label(cluster),
                     ],
                     **(_over_tls(cluster) if cluster.spec.is_tls or has_tls_pods else {}),
                 }
@@ -45,13 +46,14 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
 def gateway_monitor(cluster: Cluster, *, is_tls: bool) -> Object:
     """PodMonitor NAME-gateway."""
     monitoring, tls = cluster.spec.monitoring, _over_tls(cluster) if is_tls else {}
+    endpoint = {"port": "http", "interval": monitoring.interval, **tls}
     return {
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
         "metadata": names.gateway_metadata(cluster, monitoring.labels),
         "spec": {
             "selector": {"matchLabels": names.gateway_selector(cluster.metadata.name)},
-            "podMetricsEndpoints": [{"port": "http", "interval": monitoring.interval, **tls}],
+            "podMetricsEndpoints": [{**endpoint, "relabelings": [_cluster_label(cluster)]}],
         },
     }
 
@@ -87,6 +89,11 @@ def target(cluster: Cluster) -> alerts.Target:
     return alerts.Target(
         meta.namespace, meta.name, spec.replicas, age_s_max, labels, _problems(cluster), has_gateway
     )
+
+
+def _cluster_label(cluster: Cluster) -> Object:
+    """The label by which the dashboard for all clusters finds the gateways of some nodes."""
+    return {"targetLabel": "context_cluster", "replacement": cluster.metadata.name}
 
 
 def _over_tls(cluster: Cluster) -> Object:

@@ -40,6 +40,15 @@ Wanted = Mapping[str, tuple[float | str | None, str | None]]
 DOWN: Wanted = {"Health": ("Down", "red"), "Nodes ready": (0, "red")}
 """With all nodes dead. The other tiles have no value."""
 
+WITHOUT_DATA = {
+    "Latency": "No requests",
+    "Billed tokens": "No usage is reported",
+    "Storage by key": "No keys with limits",
+    "Backlog": "No archive",
+    "Calls of the model": "No gateway reports this",
+}
+"""What graphs of an unused cluster say, instead of drawing a zero."""
+
 
 @dataclass(frozen=True, slots=True)
 class Screen:
@@ -106,9 +115,12 @@ def run(folder: Path, say: Callable[[str], None] = print) -> None:
             "Backups": ("Never", "orange"),
             "Contexts": (0, None),
             "CPU": (None, None),
+            "Gateway": ("Not configured", "blue"),
         }
         first.expect("New and unused", {**well, **unused}, set())
         first.expect_no_empty_panel()
+        for title, text in WITHOUT_DATA.items():
+            assert first.shown.value(title) == second.shown.value(title) == text
 
         url = nodes[0].url
         contents = _fill(url)

@@ -62,7 +62,7 @@ class Dashboard:
     def of_job(cls, source: Prometheus, job: str, namespace: str = "") -> "Dashboard":
         """The dashboard of the documentation, with this cluster chosen."""
         board = json.loads((DOCS / "prometheus/dashboard.json").read_text("utf-8"))
-        return cls(board, source, {"job": job, "namespace": namespace})
+        return cls(board, source, {"job": job, "namespace": namespace, "context_cluster": ""})
 
     def panel(self, title: str) -> dict[str, Any]:
         return next(panel for panel in all_panels(self.board) if panel["title"] == title)
@@ -84,11 +84,21 @@ class Dashboard:
                     )
         return found
 
+    def value(self, title: str) -> Tile | str | list[float]:
+        """What one panel shows: a tile, the last number of each line, or an empty graph's text."""
+        panel = self.panel(title)
+        values = [value for target in panel["targets"] for value in self.series(target)]
+        if panel["type"] == "stat":
+            assert len(values) <= 1, f"{title} has several values"
+            return show(panel, values[0] if values else None)
+        return values or panel["fieldConfig"]["defaults"].get("noValue", "No data")
+
     def empty_panels(self) -> list[str]:
-        """The titles of the panels with a query that draws nothing."""
+        """The titles of the panels with a query that draws nothing, except graphs that say why."""
         return [
             panel["title"]
             for panel in all_panels(self.board)
+            if panel["type"] == "stat" or "noValue" not in panel["fieldConfig"]["defaults"]
             if not all(self.series(target) for target in panel["targets"])
         ]
 

@@ -76,6 +76,11 @@ def documented_config() -> dict[str, Any]:
     return config
 
 
+def with_short_rates(text: str) -> str:
+    """Rules or a dashboard whose rates forget a fault within seconds."""
+    return text.replace("[5m]", "[3s]")
+
+
 @contextmanager
 def prometheus(
     folder: Path,
@@ -83,9 +88,12 @@ def prometheus(
     *,
     jobs: Sequence[dict[str, Any]] = (),
     groups: Sequence[dict[str, Any]] = (),
+    is_quick: bool = False,
 ) -> Iterator[Prometheus]:
     """Run Prometheus with the documented configuration for nodes on these ports, and with further
-    scrape `jobs` and `groups` of rules. The intervals and the alerts' times are shortened."""
+    scrape `jobs` and `groups` of rules. The intervals and the alerts' times are shortened.
+    `is_quick` shortens them further, and also the range of rates: for a single node."""
+    interval, after_s = ("500ms", 1) if is_quick else (f"{INTERVAL_S}s", AFTER_S)
     path = program("prometheus")
     folder.mkdir()
     config = documented_config()
@@ -93,14 +101,14 @@ def prometheus(
         f"127.0.0.1:{one}" for one in ports
     ]
     config["scrape_configs"] += [dict(job) for job in jobs]
-    config["global"] = {"evaluation_interval": f"{INTERVAL_S}s"}
+    config["global"] = {"evaluation_interval": interval}
     for job in config["scrape_configs"]:
-        job["scrape_interval"] = f"{INTERVAL_S}s"
+        job["scrape_interval"] = interval
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
     documented = yaml.safe_load(ALERTS.read_text("utf-8"))["groups"]
     text = yaml.safe_dump({"groups": [*documented, *groups]})
-    text = re.sub(r"^( +for): \d+m$", rf"\1: {AFTER_S}s", text, flags=re.MULTILINE)
-    (folder / "alerts.yml").write_text(text)
+    text = re.sub(r"^( +for): \d+m$", rf"\1: {after_s}s", text, flags=re.MULTILINE)
+    (folder / "alerts.yml").write_text(with_short_rates(text) if is_quick else text)
     server = Prometheus(f"http://127.0.0.1:{free_port()}")
     with open(folder / "log", "w") as log:
         process = subprocess.Popen(
