@@ -147,7 +147,8 @@ def cline(url: str, model: str) -> None:
         program = NPM / "node_modules/cline/bin/cline"
         provider = ["--provider", "openai-compatible", "--apikey", "any", "--baseurl", url]
         app.run(program, "auth", *provider, "--modelid", model)
-        app.run(program, "--act", TASKS[0])
+        # By default it starts a daemon, which would outlive the benchmark.
+        app.run(program, "--act", TASKS[0], CLINE_SESSION_BACKEND_MODE="local")
 
 
 def claude_code(url: str, model: str) -> None:
