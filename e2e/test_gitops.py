@@ -1,4 +1,4 @@
-"""Flux removes what `kubectl` has set. The operator does not take that for a second request."""
+"""Flux undoes what `kubectl` has set. The operator does not take that for a second request."""
 
 from collections.abc import Callable
 
@@ -18,7 +18,7 @@ def test_a_removed_rotation_or_restart_does_nothing(
     request.addfinalizer(key.delete)
     cluster.wait_ready(1)
     key.wait()
-    first = cluster.pods(), key.variables()
+    first_key = key.variables()
 
     def patch_key(rotation: str) -> None:
         body = f'{{"spec": {{"rotation": {rotation}}}}}'
@@ -26,16 +26,20 @@ def test_a_removed_rotation_or_restart_does_nothing(
         key.wait()
 
     patch_key("1")
-    cluster.annotate("restartedAt=now")
-    until("another pod", lambda: cluster.pods() not in ({}, first[0]))
-    cluster.wait_ready(1)
+    for value in ("monday", "friday"):
+        before = cluster.pods()
+        cluster.annotate(f"restartedAt={value}")
+        until("another pod", lambda: cluster.pods() not in ({}, before))  # noqa: B023
+        cluster.wait_ready(1)
     second = cluster.pods(), key.variables()
-    assert second[1] != first[1]
+    assert second[1] != first_key
 
     patch_key("null")
-    cluster.annotate("restartedAt-")
-    cluster.apply(inheritedMetadata={"labels": {"seen": "yes"}})  # to know when it has reconciled
-    cluster.wait_ready(1)
+    for number, change in enumerate(("restartedAt-", "restartedAt=monday")):
+        cluster.annotate(change)
+        # A change of the spec shows when the operator has reconciled.
+        cluster.apply(inheritedMetadata={"labels": {"seen": str(number)}})
+        cluster.wait_ready(1)
 
     assert (cluster.pods(), key.variables()) == second
     assert get("ctxk", key.name, NAMESPACE)["status"]["rotation"] == 1

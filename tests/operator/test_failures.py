@@ -240,7 +240,7 @@ def test_kubectl_rollout_restart_restarts_the_pods_one_by_one(run: Run) -> None:
     run(check)
 
 
-def test_a_request_for_a_restart_that_is_removed_restarts_nothing(run: Run) -> None:
+def test_a_request_for_a_restart_that_is_removed_or_set_back_restarts_nothing(run: Run) -> None:
     async def check(operator: Operator) -> None:
         def uids() -> set[str]:
             return {one["metadata"]["uid"] for one in operator.kubernetes.all("Pod")}
@@ -253,9 +253,10 @@ def test_a_request_for_a_restart_that_is_removed_restarts_nothing(run: Run) -> N
             await operator.until(lambda: not before & uids(), "another pod")  # noqa: B023
             await operator.rest(1)
             after = uids()
-            operator.wish(replicas=1)
-            await reconciles(operator, 3)
-            assert uids() == after
+            for in_git in ({}, {names.RESTARTED_AT: "monday"}):
+                operator.wish(in_git, replicas=1)
+                await reconciles(operator, 3)
+                assert uids() == after
 
     run(check)
 

@@ -259,6 +259,14 @@ def test_a_rotation_replaces_the_nodes_secret_once_all_have_the_new_one(
         operator.wish(rotation, replicas=3)
         await operator.rest(3)
         assert known() == [new], "one rotation for one annotation"
+        operator.wish({names.ROTATE_SECRET: "friday"}, replicas=3)
+        await operator.until(lambda: len(known()) == 2, "there is a third secret")
+        third = known()[0]
+        operator.wish(rotation, replicas=3)  # Flux restores the value from Git.
+        operator.cluster.world.secrets = (secret_name(third), secret_name(new))
+        await operator.until(lambda: new not in known(), "the second secret is removed")
+        await operator.rest(3)
+        assert known() == [third], "an earlier value is no request"
         assert {one["metadata"]["uid"] for one in operator.kubernetes.all("Pod")} == pods, (
             "no pod was restarted"
         )

@@ -20,6 +20,7 @@ from context_operator.credentials.tls_keeper import TlsKeeper
 from context_operator.kube_client import KubeClient
 from context_operator.resources import buckets, embeddings, identity, names
 from context_operator.resources.spec import Cluster, Object
+from context_operator.resources.triggers import record_request
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,28 +204,27 @@ class CredentialKeeper:
         name = names.secrets(cluster.metadata.name)
         found = await self._get("Secret", cluster, name)
         known = entries(found).get("cluster-secret", "").split()
-        followed = ((found or {"metadata": {}})["metadata"].get("annotations") or {}).get(
-            names.ROTATE_SECRET
-        )
-        if len(known) == 1 and wish not in (None, followed) and all(accepted):
+        recorded = (found or {"metadata": {}})["metadata"].get("annotations") or {}
+        request = record_request(recorded, names.ROTATE_SECRET, wish)
+        if len(known) == 1 and request and all(accepted):
             known, sentence = (
                 [secrets.token_hex(32), *known],
                 "The nodes get a new secret, and accept the old one until all have the new one.",
             )
         elif (
             len(known) == 2
-            and followed is not None
+            and names.ROTATE_SECRET in recorded
             and all(secret_name(known[0]) in one for one in accepted)
         ):
             known, sentence = (
                 known[:1],
                 "All nodes have the new secret: the old one is refused from now on.",
             )
-            wish = followed
+            request = {}  # A newer request waits for the end of this rotation.
         else:
             return ""
         body = {
-            "metadata": {"annotations": {names.ROTATE_SECRET: wish}},
+            "metadata": {"annotations": request},
             "stringData": {"cluster-secret": "\n".join(known)},
         }
         await self._kube.patch("Secret", cluster.metadata.namespace, name, body)

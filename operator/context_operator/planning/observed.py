@@ -11,6 +11,7 @@ from context_node.control.health.cluster_view import ClusterView, NodeView, Self
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object, TlsSpec
 from context_operator.resources.statefulset import restart_hash, template_hash
+from context_operator.resources.triggers import record_request
 
 UNSCHEDULABLE = "Unschedulable"
 NORMAL_WAITS = ("ContainerCreating", "PodInitializing")
@@ -119,11 +120,12 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
 
 def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
     """The cluster with the last request of each kind for a restart: by its own annotation, and by
-    `kubectl rollout restart`. One that is removed still counts, or the pods would restart again."""
+    `kubectl rollout restart`. A request still counts after it is removed or set back to an earlier
+    value, or the pods would restart again."""
     if stateful_set is None:
         return cluster
     held = stateful_set["metadata"].get("annotations") or {}
-    kept = {name: held[name] for name in (names.RESTARTED_AT, names.ROLLED_AT) if name in held}
+    kept = {name: held[name] for name in names.RESTART_RECORDS if name in held}
     of_pods = stateful_set["spec"]["template"]["metadata"].get("annotations") or {}
     asked = of_pods.get(names.KUBECTL_RESTARTED_AT)
     if (
@@ -132,7 +134,8 @@ def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
     ):
         kept[names.ROLLED_AT] = asked
     meta = cluster.metadata
-    return replace(cluster, metadata=replace(meta, annotations={**kept, **meta.annotations}))
+    kept |= record_request(held, names.RESTARTED_AT, meta.annotations.get(names.RESTARTED_AT))
+    return replace(cluster, metadata=replace(meta, annotations=meta.annotations | kept))
 
 
 def build_observed(

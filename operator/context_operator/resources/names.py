@@ -67,6 +67,11 @@ ROLLED_AT = f"{GROUP}/rolledAt"
 ROTATE_SECRET = f"{GROUP}/rotateSecret"
 """Annotation of a cluster: a new value changes the secret with which its nodes authenticate each
 other. On the Secret: the last value that was handled."""
+EARLIER_REQUESTS = f"{GROUP}/earlier-requests"
+"""Annotation of the StatefulSet or the Secret: hashes of the earlier values of `RESTARTED_AT` or
+`ROTATE_SECRET`, separated by spaces."""
+RESTART_RECORDS = (RESTARTED_AT, ROLLED_AT, EARLIER_REQUESTS)
+"""The annotations with which a StatefulSet records requests for restarts."""
 SCHEDULED = f"{GROUP}/scheduled"
 """Label of the CronJob's Jobs, and of the ContextBackups that replace them."""
 SCHEDULED_FOR = f"{GROUP}/scheduled-for"

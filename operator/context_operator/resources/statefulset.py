@@ -41,10 +41,11 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
     template = pod_template(cluster, chosen.image, assigns_user=chosen.assigns_user)
     if chosen.replicas > spec.replicas:
         template = during_scale_down(cluster, template, chosen.replicas)
+    restarts = _annotations(cluster, *names.RESTART_RECORDS)
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
-        "metadata": names.metadata(cluster, meta.name, annotations=restarts(cluster)),
+        "metadata": names.metadata(cluster, meta.name, annotations=restarts),
         "spec": {
             "replicas": chosen.replicas,
             "serviceName": names.peers(meta.name),
@@ -103,10 +104,9 @@ def template_hash(found: Object) -> str:
     return str((meta.get("annotations") or {}).get(names.RESTART_HASH, ""))
 
 
-def restarts(cluster: Cluster) -> dict[str, str]:
-    """The annotations that have asked for restarts. The StatefulSet keeps a copy of them."""
+def _annotations(cluster: Cluster, *wanted: str) -> dict[str, str]:
     given = cluster.metadata.annotations
-    return {name: given[name] for name in (names.RESTARTED_AT, names.ROLLED_AT) if name in given}
+    return {name: given[name] for name in wanted if name in given}
 
 
 def restart_hash(cluster: Cluster, image: str) -> str:
@@ -148,7 +148,7 @@ def restart_hash(cluster: Cluster, image: str) -> str:
             spec.pod_template.service_account_name,
         ],
         "pull": [spec.image_pull_policy, spec.image_pull_secrets],
-        "restarted_at": restarts(cluster),
+        "restarted_at": _annotations(cluster, names.RESTARTED_AT, names.ROLLED_AT),
         **additions,
     }
     return hashlib.sha256(json.dumps(chosen, sort_keys=True).encode()).hexdigest()[:16]
