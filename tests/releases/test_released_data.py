@@ -51,6 +51,12 @@ def files_in(folder: Path) -> dict[Path, bytes]:
     return {path: content for path, content in found.items() if content}
 
 
+def write_manifest(path: Path, versions: dict[str, object], shards: str) -> None:
+    manifest = json.dumps({"versions": versions, "shards": shards})
+    digest = sha256(f"7:{manifest}".encode()).hexdigest()
+    path.write_text(f'{{"format": 7, "sha256": "{digest}", "manifest": {manifest}}}')
+
+
 def test_the_data_of_this_release_is_frozen() -> None:
     assert (RELEASES / ".".join(__version__.split(".")[:2])).is_dir()
 
@@ -198,9 +204,7 @@ def test_b6_a_backup_of_another_release_is_unsupported_and_never_pruned(
 ) -> None:
     backup = FIRST.unpack("backup", tmp_path)
     for path in backup.glob("manifests/*"):
-        manifest = json.dumps({"versions": versions, "shards": "in another shape"})
-        digest = sha256(f"7:{manifest}".encode()).hexdigest()
-        path.write_text(f'{{"format": 7, "sha256": "{digest}", "manifest": {manifest}}}')
+        write_manifest(path, versions, "in another shape")
     before = files_in(backup)
 
     listed = run_command("backup", "list", str(backup)).stdout.decode()
@@ -208,7 +212,24 @@ def test_b6_a_backup_of_another_release_is_unsupported_and_never_pruned(
 
     assert listed.count(" unsupported ") == 2
     assert f"by {writer}, and this is {__version__} (data format {DATA_FORMAT})" in listed
-    assert (pruned.returncode, files_in(backup)) == (2, before)
+    assert (pruned.returncode, files_in(backup)) == (0, before)
+
+
+def test_an_unsupported_backup_keeps_only_the_objects_that_it_may_need(tmp_path: Path) -> None:
+    backup = FIRST.unpack("backup", tmp_path)
+    earlier, own, named, later = (f"2020010{day}T000000Z-0123abcd" for day in range(1, 5))
+    for writer in (earlier, own, named, later):
+        (backup / "objects" / writer).mkdir()
+        (backup / "objects" / writer / "rows").write_text("rows")
+    versions = {"release": "9.0.0", "data_format": 99}
+    write_manifest(backup / f"manifests/{own}.json", versions, f"objects/{named}/rows")
+
+    pruned = run_command("backup", "prune", str(backup), "--keep-last", "1", "--json")
+
+    assert pruned.returncode == 0, pruned.stderr
+    assert len(json.loads(pruned.stdout)["removed"]) == 1
+    assert f"remove it with --name {own}" in pruned.stderr.decode()
+    assert {path.parent.name for path in backup.glob("objects/*/rows")} == {earlier, own, named}
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ from context_node.jobs.backup.catalog import (
 )
 from context_node.jobs.backup.destination import open_destination
 from context_node.jobs.backup.erasures import save_erasures
-from context_node.jobs.backup.errors import BackupDamaged, BackupFailed, BackupRefused
+from context_node.jobs.backup.errors import BackupFailed, BackupRefused
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.pruning import Retention, prune
 from context_node.server.exits import CannotStart, WorkFailed
@@ -368,6 +368,13 @@ async def prune_command(
     retention = Retention(keep_last, None if keep_for is None else keep_for * 1000)
     destination = open_destination(destination_url, os.environ)
     pruned = await prune(destination, retention, time.time_ns() // 1_000_000, name, cluster)
+    for entry in pruned.kept:
+        if entry.is_unsupported:
+            click.echo(
+                f"Warning: {entry.name} is from another version, so it stays, with the objects of"
+                f" all earlier backups. To free them, remove it with --name {entry.name}",
+                err=True,
+            )
     finished = [entry for entry in pruned.kept if entry.is_finished]
     lines = [f"Removed {entry.name} ({_state(entry)})." for entry in pruned.removed]
     lines += [
@@ -400,7 +407,7 @@ def _state(entry: Entry) -> str:
     if not entry.is_finished:
         return "unfinished"
     if entry.problem is not None:
-        return "damaged" if isinstance(entry.problem, BackupDamaged) else "unsupported"
+        return "unsupported" if entry.is_unsupported else "damaged"
     return "complete" if entry.is_sound else "partial"
 
 

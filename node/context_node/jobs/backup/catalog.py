@@ -121,6 +121,11 @@ class Entry:
             self.problem or not self.manifest or self.manifest.omissions
         )
 
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether it has the format of a version that this one cannot read."""
+        return self.problem is not None and not isinstance(self.problem, BackupDamaged)
+
     def objects(self) -> Iterable[StoredObject]:
         return () if self.manifest is None else self.manifest.objects()
 

@@ -13,7 +13,7 @@ from typing import Final
 from context_node.jobs.backup import catalog
 from context_node.jobs.backup.catalog import REQUESTS_MAX, Entry, Survey, list_entries, survey
 from context_node.jobs.backup.destination import Destination
-from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.layers import OBJECTS
 
 SUPERSEDED_MS: Final = 60_000
@@ -55,7 +55,7 @@ async def prune(
 ) -> Pruned:
     """Remove the backups that have expired, or those with this name or id. `cluster` as in
     `expired`. Raises `BackupRefused` if there is none of that name or a remaining manifest is
-    unreadable, and `BackupFailed`."""
+    damaged, and `BackupFailed`."""
     found = await survey(destination)
     if name is None:
         doomed = expired(found.entries, retention, now_ms, cluster)
@@ -69,7 +69,7 @@ async def prune(
     removed = [entry for entry in doomed if await _remove(destination, entry)]
     kept = await list_entries(destination, [*found.folders, *(one.id for one in found.entries)])
     for entry in kept:
-        if entry.manifest is None and entry.problem is not None:
+        if entry.manifest is None and isinstance(entry.problem, BackupDamaged):
             raise BackupRefused(
                 f"No objects were deleted, because backup {entry.name} may need any of them:"
                 f" {entry.problem} If you can do without it, remove it with --name {entry.name}"
@@ -133,11 +133,28 @@ async def _collect(
         sizes.update({one.path: one.bytes for one in entry.objects()})
     needed = {one.path for entry in kept for one in entry.objects()}
     unfinished = {entry.id for entry in kept if not entry.is_finished}
-    unused = [
-        path for path in sizes if path not in needed and catalog.writer_of(path) not in unfinished
-    ]
+    writers, spared = set(map(catalog.writer_of, sizes)), set(unfinished)
+    for entry in kept:
+        if entry.is_unsupported:
+            spared |= await _possible_bases(destination, entry, writers)
+    unused = [path for path in sizes.keys() - needed if catalog.writer_of(path) not in spared]
     for start in range(0, len(unused), REQUESTS_MAX):
         await asyncio.gather(*map(destination.delete, unused[start : start + REQUESTS_MAX]))
     for backup_id in {*found.folders, *(entry.id for entry in removed)} - unfinished:
         await destination.delete_partial_files(f"{OBJECTS}/{backup_id}")
     return sum(sizes[path] for path in unused)
+
+
+async def _possible_bases(destination: Destination, entry: Entry, ids: set[str]) -> set[str]:
+    """The backups among `ids` whose objects a backup of another version may need.
+
+    Its manifest cannot be parsed, so these are all backups that began no later. In case a clock
+    was wrong, they also include each backup whose id appears in the manifest's text.
+    """
+    paths = catalog.progress_path(entry.id), catalog.manifest_path(entry.id)
+    text = b"".join([await destination.get(path) or b"" for path in paths])
+    return {
+        backup_id
+        for backup_id in ids
+        if catalog.started_by_ms(backup_id) <= entry.started_at_ms or backup_id.encode() in text
+    }
