@@ -153,3 +153,11 @@ def in_openai_format(stored: dict[str, Any]) -> dict[str, Any]:
 def without_blanks(message: dict[str, Any]) -> dict[str, Any]:
     """A table has no absent fields, and CSV has an empty text in place of NULL."""
     return {name: value for name, value in message.items() if value}
+
+
+def test_a_database_url_gets_the_command_that_writes_its_rows() -> None:
+    done = run_command("import", "postgresql://app:hunter2@db/chats", "--dry-run")
+
+    assert done.returncode == 2
+    assert ROWS_COMMANDS.splitlines()[0] in done.stderr.decode()
+    assert b"hunter2" not in done.stdout + done.stderr

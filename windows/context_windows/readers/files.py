@@ -348,6 +348,12 @@ def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
             yield ConversationFile(stdin, None, roles, "Standard input")
         return
+    if "://" in name:  # The error does not repeat the URL, which may hold a password.
+        raise InvalidFileError(
+            "Give a file, not a URL. Download it first, or write the rows of your table to a file,"
+            ' the oldest first. For Postgres: psql "$DATABASE_URL" -XAt -o rows.jsonl'
+            ' -c "SELECT to_jsonb(m) FROM messages m ORDER BY id"'
+        )
     path = Path(name)
     if path.is_dir():
         raise InvalidFileError(f"{name} is a folder. Give a file, such as its conversations.json.")
