@@ -75,6 +75,8 @@ PROGRAMS = {
     "newest-python": Program(["python 3.14.* *_cp314"], lambda: False),
     "helm": Program(["kubernetes-helm==4.2.0"], lambda: on_path("helm")),
     "kubectl": Program(["kubernetes-client==1.34.3"], lambda: on_path("kubectl")),
+    # For e2e/localkube, whose flags suit these versions.
+    "kubernetes": Program(["kubernetes==1.34.3", "etcd==3.4.16", "coredns==1.8.4"], lambda: False),
     "kind": Program(["kubernetes-kind==0.31.0"], lambda: on_path("kind")),
     "go": Program(["go-nocgo=1.26"], lambda: version("go", "version") >= (1, 26)),
     "minio": Program(["minio-server==2025.01.20.14.49.07"], lambda: on_path("minio")),

@@ -18,6 +18,7 @@ import sys
 import tempfile
 import tomllib
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
@@ -38,9 +39,8 @@ MINIO_IMAGE = "contextstore-minio:dev"
 MACHINES = int(os.environ.get("E2E_MACHINES", "3"))
 """Number of machines that take pods."""
 PACKAGES = (
-    "containerd", "runc", "containernetworking-plugins", "debootstrap", "buildah", "iptables",
-    "nftables", "conntrack", "ethtool", "socat",
-    "iproute2",
+    "containerd", "runc", "containernetworking-plugins", "mmdebstrap", "buildah", "iptables",
+    "nftables", "conntrack", "ethtool", "socat", "iproute2", "catatonit",
 )  # fmt: skip
 
 
@@ -175,27 +175,28 @@ class Kind:
 
 
 class Localkube:
-    """The Kubernetes of e2e/localkube. Its compiled tools and its images are kept in
-    `$LOCALKUBE_WORK` (~/.cache/localkube)."""
+    """The Kubernetes of e2e/localkube. Its images are kept in `$LOCALKUBE_WORK`
+    (~/.cache/localkube)."""
 
     def __init__(self, name: str) -> None:
         self._work = Path(os.environ.get("LOCALKUBE_WORK") or Path.home() / ".cache/localkube")
         self._command = (sys.executable, str(LOCALKUBE), f"--work={self._work}", f"--name={name}")
 
     def prepare(self) -> None:
-        with self._alone():
-            self._prepare()
+        print("Building the wheels and the base image (a few minutes the first time)", flush=True)
+        with self._alone(), ThreadPoolExecutor() as pool:
+            wheels = pool.submit(subprocess.run, ["make", "-s", "wheel"], cwd=ROOT, check=True)
+            base = pool.submit(self._make_base_image)
+            programs.provide("kubernetes", "helm")
+            wheels.result()
+            base.result()
 
-    def _prepare(self) -> None:
-        print("Building the wheels (a minute or two the first time)", flush=True)
-        subprocess.run(["make", "-s", "wheel"], cwd=ROOT, check=True)
-        if not programs.on_path("containerd", "buildah", "debootstrap", "nft"):
+    def _make_base_image(self) -> None:
+        if not programs.on_path("containerd", "buildah", "mmdebstrap", "nft", "catatonit"):
             print(f"Installing from Debian: {' '.join(PACKAGES)}", flush=True)
             apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
             run(*apt, "update", timeout_s=600)
             run(*apt, "install", "--no-install-recommends", *PACKAGES, timeout_s=1800)
-        programs.provide("go")
-        self._run("build")
         self._run("base-image")
 
     def up(self) -> str:
@@ -208,7 +209,6 @@ class Localkube:
                 self.down()
                 raise Unavailable(f"the local Kubernetes does not start here: {error}") from error
         os.environ["KUBECONFIG"] = self._run("kubeconfig")
-        os.environ["PATH"] = f"{self._work / 'bin'}{os.pathsep}{os.environ['PATH']}"
         # Without Rust: the builder stage only passes the wheel on.
         text = (ROOT / "Dockerfile").read_text()
         debian = "python:3.11-slim-bookworm"  # what `base-image` makes
