@@ -102,7 +102,7 @@ def test_make_kube_uses_a_context_if_asked_and_keeps_its_cluster() -> None:
     assert DEMO.pods() == before
 
 
-def test_the_commands_of_readme_give_a_ready_cluster_with_a_gateway() -> None:
+def test_the_commands_of_readme_give_a_ready_cluster(postgres: PostgresPod) -> None:
     script = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
     start, commands = script.split("\n", 1)
     assert start == "make kube && . build/kube/contextstore/env"
@@ -110,7 +110,10 @@ def test_the_commands_of_readme_give_a_ready_cluster_with_a_gateway() -> None:
     shell(commands)
 
     assert get("deployment", "chats-gateway", "default")["status"]["readyReplicas"] == 2
-    kubectl("delete", "contextcluster/chats")
+    Cluster("default", "chats", IMAGE).wait_ready(5)
+    check_archive("chats", postgres, "contextstore")
+    assert "chats" in kubectl("get", "configmap", "-l", "grafana_dashboard=1", "-o", "name")
+    kubectl("delete", "contextpolicy/agents", "contextcluster/chats")
 
 
 def check_archive(cluster: str, postgres: PostgresPod, schema: str) -> None:

@@ -16,7 +16,7 @@ from support.nodes.processes import running_process
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-LINES_MAX = 80
+WORDS_MAX = 900
 
 
 def test_make_run_starts_a_node(tmp_path: Path) -> None:
@@ -56,4 +56,4 @@ def test_the_three_ways_print_what_their_comments_say(tmp_path: Path) -> None:
 
 
 def test_readme_is_short() -> None:
-    assert len(README.splitlines()) <= LINES_MAX
+    assert len(README.split()) < WORDS_MAX
