@@ -34,7 +34,7 @@ def main() -> None:
         local(options.name).prepare()
         print("The programs are ready. `make kube` starts the local Kubernetes.")
     else:
-        print("Starting a local Kubernetes. The first time takes up to 15 minutes.", flush=True)
+        print("Starting a local Kubernetes. The first time takes several minutes.", flush=True)
         image = local(options.name).up()
         script = write_shell_script(options.name)
         deploy(image)
@@ -61,7 +61,7 @@ def parsed_arguments() -> argparse.Namespace:
     if bool(options.context) != bool(options.image):
         parser.error("give --context together with --image, an image that it can pull")
     if options.image and not re.fullmatch(r"[^@\s]+:[\w.-]+", options.image):
-        parser.error("--image needs a tag, such as registry.example/contextstore:0.1.0")
+        parser.error("--image needs a tag, such as registry.example/contextstore:0.2.0")
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", options.name):
         parser.error("--name may have lowercase letters, digits and hyphens")
     return options

@@ -26,6 +26,7 @@ LOCKS = {
 """What a release has or installs, each with the name under which syft reads it."""
 VERSIONED = (
     "pyproject.toml",
+    "node/native/Cargo.toml",
     "windows/pyproject.toml",
     "clients/python/pyproject.toml",
     "clients/python/contextstore/core/options.py",

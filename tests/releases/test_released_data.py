@@ -21,12 +21,20 @@ from context_node.storage.sqlite import connect
 from support.api.cluster_calls import send
 from support.archive.archive_calls import query
 from support.archive.postgres import postgres_server
-from support.gateway.gateways import running_gateway
+from support.gateway.gateways import recordings, running_gateway
 from support.gateway.model_server import running_model
+from support.machine.waiting import wait_until
 from support.nodes.processes import run_command, running_node
 from support.releases import next_version
 from support.releases.formats import broken_rules
-from support.releases.frozen import RELEASES, Release, assert_reads, releases
+from support.releases.frozen import (
+    RECORDED_CHAT,
+    RELEASES,
+    Release,
+    assert_reads,
+    gateway_secret,
+    releases,
+)
 
 FIRST = Release(RELEASES / "0.1")
 TRANSIENT = {"pending_deletions", "pending_file_deletions"}
@@ -82,6 +90,25 @@ def test_b5_a_volume_opens_with_its_archive(release: Release, dsn: str, tmp_path
             filled |= {name for name in tables if database.execute(f"SELECT 1 FROM {name}").get}
     released = {name for name in tables if f"TABLE {name}(" in str(release.json("formats"))}
     assert released - filled <= TRANSIENT | ONLY_WITH_A_BUCKET
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", releases()[1:], ids=lambda release: release.folder.name)
+def test_b5_a_recorded_chat_continues(release: Release, dsn: str, tmp_path: Path) -> None:
+    data = release.unpack("data", tmp_path)
+    with (
+        running_node(data, "--shards", "2", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node,
+        running_model() as model,
+        running_gateway(node.url, model.url, *gateway_secret(tmp_path)) as gateway,
+    ):
+        chats = f"{node.url}/v1/contexts?metadata.user=cleo"
+        (before,) = send(chats)["contexts"]
+
+        gateway.chat(RECORDED_CHAT[:5], user="cleo").raise_for_status()
+        wait_until(lambda: recordings(gateway) == 1, "the recording")
+
+        (after,) = send(chats)["contexts"]
+        assert (before["last_seq"], after["last_seq"]) == (4, 6)
 
 
 def test_b5_a_backup_is_restored(release: Release, tmp_path: Path) -> None:

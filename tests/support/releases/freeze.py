@@ -24,12 +24,12 @@ from context_node import __version__
 from support.api.cluster_calls import call, send
 from support.archive.archive_calls import query
 from support.archive.postgres import postgres_server, programs
-from support.gateway.gateways import running_gateway
+from support.gateway.gateways import recordings, running_gateway
 from support.gateway.model_server import running_model
 from support.machine.waiting import wait_until
 from support.nodes.processes import run_command, running_node
 from support.releases.formats import present_formats
-from support.releases.frozen import QUOTING, RELEASES, read
+from support.releases.frozen import QUOTING, RECORDED_CHAT, RELEASES, gateway_secret, read
 
 Ask = Callable[..., Any]
 
@@ -47,7 +47,7 @@ def main() -> None:
         scratch = Path(name)
         started = partial(running_node, CONTEXTSTORE_ARCHIVE_POSTGRES=postgres.dsn)
         with started(scratch / "data", *NODE_FLAGS) as node:
-            of_gateway = converse(node.url)
+            of_gateway = converse(node.url, gateway_secret(scratch))
             assert node.stop() == 0
         with started(scratch / "data", *NODE_FLAGS) as node:
             back_up(node.url, scratch / "backup")
@@ -69,11 +69,11 @@ def main() -> None:
     print(f"Wrote {folder}. Commit it.")
 
 
-def converse(url: str) -> dict[str, Any]:
+def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
     """Write the conversations. Returns what the gateway shows of its own, by path."""
     ask = asking(url)
     shared = {"instructions": "Help with orders.", "tools": [TOOL], "retention": "5200w"}
-    ask("PUT", "/policies/support", {"strategy": "agent", "token_budget": 700, **shared})
+    ask("PUT", "/policies/support", {"strategy": "auto", "token_budget": 700, **shared})
     ask("PUT", "/policies/unused", {"strategy": "manual"})
     ask("DELETE", "/policies/unused")
     ask("PUT", "/contexts/agent", {"policy": {"ref": "support"}, "metadata": {"user": "ben"}})
@@ -107,10 +107,13 @@ def converse(url: str) -> dict[str, Any]:
             append(ask, name, question, said("assistant", f"Answer {number}"))
     ask("POST", "/contexts/photos/fork", {"id": "fork"})
 
-    with running_model() as model, running_gateway(url, model.url) as gateway:
+    with running_model() as model, running_gateway(url, model.url, *secret) as gateway:
         first = gateway.post("My name is Ana.", user="ana").json()["id"]
         second = gateway.post("Who am I?", previous_response_id=first, user="ana").json()["id"]
-        assert gateway.chat([said("user", "Hello")]).status_code == 200
+        before = recordings(gateway)
+        for turn in (1, 2):
+            gateway.chat(RECORDED_CHAT[: 2 * turn - 1], user="cleo").raise_for_status()
+            wait_until(lambda: recordings(gateway) == before + turn, "the recording")  # noqa: B023
         paths = [f"/responses/{second}", f"/responses/{second}/input_items"]
         return {path: gateway.http.get(path).json() for path in paths}
 

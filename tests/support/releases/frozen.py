@@ -27,6 +27,13 @@ _OLD_DEFAULTS = re.compile(r'(?<="strategy": ")last_n')
 QUOTING = "quoting"
 """The context whose window quotes other chats. Backups and the archive leave such quotes out."""
 
+RECORDED_CHAT = [
+    {"role": role, "content": prefix + question}
+    for question in ("One", "Two", "Three")
+    for role, prefix in (("user", ""), ("assistant", "Re: "))
+]
+"""A chat of the user `cleo`. Since 0.2, the data has its first two turns, recorded by a gateway."""
+
 
 @dataclass(frozen=True)
 class Release:
@@ -57,6 +64,12 @@ class Release:
 
 def releases() -> list[Release]:
     return [Release(path.parent) for path in sorted(RELEASES.glob("*/formats.json"))]
+
+
+def gateway_secret(folder: Path) -> tuple[str, str]:
+    """Write the secret with which a gateway recognises `RECORDED_CHAT`, and return its option."""
+    (folder / "secret").write_text("0123456789abcdef" * 4)
+    return "--secret-file", str(folder / "secret")
 
 
 def read(url: str, path: str) -> Any:

@@ -13,7 +13,7 @@ URL = "http://127.0.0.1:4000"
 CONNECT_TIMEOUT_S = 5.0
 STREAM_TIMEOUT_S = 40.0
 """Time without a byte after which a stream is opened again. Nodes send a heartbeat after 15 s."""
-VERSION = "0.1.0"
+VERSION = "0.2.0"
 
 Timeout: TypeAlias = tuple[float, float, float, float]
 """Seconds to connect, read, write and wait for the pool. httpx and httpx2 both take a tuple."""
