@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 ENABLED_S = 3600.0
 """How long calls are queued after the last failure. The server may be reconfigured in that time."""
 STALL_S = 2.0
-"""How many seconds a call keeps its turn while its caller reads nothing."""
+"""How many seconds a call may block other calls while its client reads nothing."""
 
 SHARED_CONTEXT = (
     "The model's server has aborted calls that did not fit its context together. For an hour, long"
@@ -71,8 +71,11 @@ class CallQueue:
 
     @contextmanager
     def waiting_for_caller(self, call: Call) -> Iterator[None]:
-        """Wrap the delivery of a call's output. If that takes over `STALL_S`, the call goes on
-        without its turn, because the server finishes an answer whether or not it is read."""
+        """Keep a slow client from blocking the queue. Use this around sending output to the client.
+
+        If sending takes over `STALL_S` seconds, the call stops counting as running, so that waiting
+        calls can start. The model server finishes an answer whether or not the client reads it.
+        """
         loop = asyncio.get_running_loop()
         timer = loop.call_later(STALL_S, self._end_turn, call) if self._is_enabled() else None
         try:

@@ -65,7 +65,8 @@ def _parse_item(item: Any, param: str) -> Json:
 
 
 def _as_text_if_plain(part: Any) -> Any:
-    """Codex labels a message to another agent as encrypted, even if the model wrote plain text."""
+    """Convert a part that is labelled as encrypted, but holds plain text, into a text part. Codex
+    labels a message to another agent as encrypted even if the model wrote plain text."""
     match part:
         case {"type": "encrypted_content", "encrypted_content": str(text)}:
             if not text.startswith(CIPHERTEXT_START):

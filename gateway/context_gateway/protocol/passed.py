@@ -1,4 +1,5 @@
-"""The routes that the gateway passes through unchanged, and the little that it reads of them."""
+"""Lists the routes that the gateway forwards unchanged, and reads the model name and token usage
+from their requests and responses."""
 
 import json
 import re

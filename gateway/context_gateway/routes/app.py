@@ -69,7 +69,8 @@ def make_app(settings: Settings) -> web.Application:
 
 @web.middleware
 async def _answer_preflights(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answer a browser that asks which requests a page may send. It has no API key yet."""
+    """Answer a browser's CORS preflight request without authentication, because such a request
+    carries no API key. Other requests go on to `handler`."""
     if request.method != "OPTIONS" or "Origin" not in request.headers:
         return await handler(request)
     allowed = {

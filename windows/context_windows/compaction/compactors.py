@@ -1,7 +1,7 @@
-"""The settings of the strategies that call a model or a webhook, a *compactor*, for summaries.
+"""The settings of the strategies that get summaries from a model or a webhook (a *compactor*).
 
-Such a call is too slow to make during an append. The shard's leader makes it in the background, and
-then replaces a range of messages with the result. Until then, messages are evicted only if the
+Such a call is too slow to make while a message is appended. The server makes it in the background,
+and then replaces a range of messages with the result. Until then, messages are evicted only if the
 window exceeds its budget.
 """
 

@@ -475,11 +475,13 @@ def _chosen(
     quotes: Sequence[ListEntry],
     tokens_max: int,
 ) -> tuple[ListEntry, ...]:
-    """Choose which of the `ranked` identifiers to show to the model within `tokens_max`, and return
-    them in chronological order.
+    """Choose which identifiers from removed messages, such as ids and paths, to repeat to the model
+    within `tokens_max`. `ranked` has the most important first; the result is in chronological
+    order.
 
-    Identifiers that do not fit, or already appear in `window` or `quotes`, are returned with
-    `is_shown` false, up to `HIDDEN_MAX` of them.
+    An identifier is hidden if it does not fit, or if the model already sees it in `window` or in
+    the repeated user messages `quotes`. Up to `HIDDEN_MAX` of these are returned with `is_shown`
+    false.
     """
     # Ignore the last question. An app may shorten it in the next call, which must produce the same
     # list.

@@ -345,8 +345,9 @@ def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
 
 
 def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
-    """Whether to compact early, because an already compacted chat is nearly full and its new
-    question is unusually long."""
+    """Whether to compact early because the newest user message probably contains text that the app
+    will remove later, such as retrieved documents. That is assumed if the message is unusually
+    long, and the window is nearly full and has been compacted before."""
     # Apps add retrieved text to the last question, and remove that text in later calls. If the
     # question's size decided whether the window is compacted, the window's beginning would move
     # back and forth.

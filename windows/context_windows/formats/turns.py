@@ -426,9 +426,9 @@ def limit_breakpoints(
     """Remove the cache breakpoints that exceed the provider's limit. Those in the system prompt are
     kept first, and then the newest.
 
-    `finalizing` are the blocks whose output later requests will reuse, and `rest` the blocks after
-    them. Returns the breakpoint budget after `finalizing`. Raises `ChangesWindow` if output that is
-    already being reused would have to change.
+    A request has three sections: blocks reused from earlier requests, whose breakpoints `room`
+    counts; new blocks that later requests will reuse (`finalizing`); and the `rest`. Returns `room`
+    with `finalizing` counted too. Raises `ChangesWindow` if the first section would have to change.
     """
     # An app typically adds a breakpoint to its newest message in each turn, and these accumulate in
     # the history.

@@ -129,9 +129,10 @@ def _calls_model(request: APIRequest) -> bool:
 
 
 def _thread_error(request: APIRequest) -> BadRequestError:
-    """Return the error with which the API rejects a request that it cannot add to a thread.
+    """Build the error that makes the SDK's tool runner send the whole history.
 
-    The tool runner uses a thread by default. After this error it sends the whole history instead.
+    By default, the runner keeps the conversation on Anthropic's servers (a thread) and sends only
+    new messages. This imitates the API's error for a request that cannot use a thread.
     """
     body = {
         "error": {"message": _NO_THREADS, "details": {"error_code": "thread_unsupported_request"}}

@@ -1,9 +1,10 @@
 """Finds the fields of a message that hold files, and the media types of those files.
 
     for holder, name in file_fields(message):
-        holder[name]    # a stub, a data URL with a stub, or a reference
+        holder[name]    # the string that stands for one file
 
-A stub is the short stand-in for a file's base64 in a stored message; see `file_stubs`.
+In a stored message, a placeholder (a *stub*, see `file_stubs`) replaces a large file's base64.
+A field may hold a stub, alone or in a data URL, or a reference to a file that is already stored.
 """
 
 import re

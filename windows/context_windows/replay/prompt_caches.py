@@ -85,7 +85,8 @@ class Prefixes:
         self.sizes: list[int] = []
 
     def add(self, digest: bytes, tokens: int) -> None:
-        """Append a content block to the request, which adds one prefix."""
+        """Record the hash and the token count of the request up to and including its next content
+        block. `digest` and `tokens` describe that block alone."""
         key, size = (self.keys[-1], self.sizes[-1]) if self.keys else (0, 0)
         self.keys.append(hash((key, digest)))
         self.sizes.append(size + tokens)

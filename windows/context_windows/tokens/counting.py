@@ -142,8 +142,9 @@ class Tally:
 
     @contextmanager
     def round(self) -> Iterator[None]:
-        """Within this block, `count_text` resumes the counts of the previous round instead of
-        starting over."""
+        """Count one version of a growing text. Inside this `with` block, `count_text` reuses its
+        work from the previous such block, and tokenizes only the end of the text that has
+        changed."""
         self._previous, self._current = self._current, {}
         token = _tally.set(self)
         try:

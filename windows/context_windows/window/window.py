@@ -63,7 +63,7 @@ class Totals(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class UnloadedPrefix(NamedTuple):
-    """The first items of a window, which appends no longer need, so that they can be dropped from
+    """The first items of a window. No new message can affect them, so they can be dropped from
     memory."""
 
     totals: Totals = Totals()
@@ -664,9 +664,9 @@ class Window:
         )
 
     def unload_closed(self, open_seq: int) -> None:
-        """Set aside the items at the start of the window that appends no longer need, so that
-        `release` can later free their memory. `open_seq` is the sequence number of the message that
-        is being streamed, or 0."""
+        """Move the oldest items, which no new message can affect, from `recent` to `unloaded`. They
+        stay in memory until `release` is called. `open_seq` is the sequence number of the message
+        that is being streamed, or 0."""
         totals = self.closed_totals(open_seq)
         if more := totals.count - self.unloaded.totals.count:
             self.unloaded = self.unloaded.extended(self.recent[:more], totals)
@@ -674,15 +674,15 @@ class Window:
             self.retotal()
 
     def release(self, read: ReadItems) -> None:
-        """Free the memory of the old items that `unload_closed` has set aside, as far as they are
-        saved in the database. `read` is the function that reads them back when they are needed."""
+        """Free the memory of the old items in `unloaded` that are already saved in the database.
+        `read` is the function that reads them back when they are needed."""
         self.unloaded = self.unloaded.released(
             min(self.stored_count, self.unloaded.totals.count), read
         )
 
     def with_recent(self, items: Iterable[Item]) -> "Window":
-        """Return a new window that shares this window's old items, followed by `items` in place of
-        `recent`. Call `unload_closed` directly before, to set the old items aside."""
+        """Return a new window that shares this window's old items (`unloaded`), followed by `items`
+        in place of its newer items (`recent`). Call `unload_closed` directly before."""
         stored_count = min(self.stored_count, self.unloaded.totals.count)
         window = replace(self, recent=list(items), stored_count=stored_count)
         window.retotal()

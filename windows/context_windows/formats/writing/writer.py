@@ -319,8 +319,9 @@ class Writer(msgspec.Struct, frozen=True):
         return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
     def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:
-        """Add cache breakpoints to the two sections of a request, in place. The next one repeats
-        `finalizing` unchanged, and writes `end` again. Returns the breakpoints that it inherits.
+        """Add cache breakpoints, in place, to the messages that later requests will reuse
+        (`finalizing`) and to those after them (`end`). Returns the state of the breakpoints after
+        `finalizing`.
 
         Raises `CrossesBoundary` if a breakpoint in reused output would have to change.
         """
