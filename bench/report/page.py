@@ -1,7 +1,7 @@
 """Writes the page of `make bench NAME=step`, with its picture."""
 
 import datetime
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from bars import Group, picture
@@ -37,6 +37,7 @@ times as often as by default.
 Each cell has the CPU time of a step in ms, as **app + servers**, and how many times as fast as the
 Postgres table that is.
 """
+WAITING = "How long the app waits for a step, in ms:"
 
 
 def write(
@@ -47,16 +48,6 @@ def write(
     versions: dict[str, str],
 ) -> None:
     """Write the page, and its picture into the same folder."""
-    sizes = dict.fromkeys(each.size for each in comparisons)
-    rows = [
-        [
-            f"`{format}`",
-            way,
-            *(step_cell(each, way) for each in comparisons if each.format == format),
-        ]
-        for format in dict.fromkeys(each.format for each in comparisons)
-        for way in comparisons[0].turns
-    ]
     format = comparisons[0].format
     groups: list[Group] = [
         (each.size, [(name, each.advantage(name, TABLE)) for name in each.turns])
@@ -66,36 +57,36 @@ def write(
     title = f"Steps for the same CPU time, relative to the table (format={format})"
     date = datetime.datetime.now(datetime.UTC).date().isoformat()
     software = ", ".join(f"{name} {version}" for name, version in versions.items())
-    lines = [INTRODUCTION, *table(["format", "", *sizes], rows), "", f"![{title}](step.svg)", ""]
+    lines = [INTRODUCTION, *step_table(comparisons, cpu_cell), "", f"![{title}](step.svg)", ""]
+    lines += [WAITING, "", *step_table(comparisons, waiting_cell), ""]
     lines += [f"Measured on {date}, in {turns} turns. {machine}", "", f"Versions: {software}.", ""]
-    lines += [line for size in sizes for line in step_figures(size, comparisons)]
     drawing = picture(title, groups, [way.name for way in WAYS if way.is_ours])
     page.parent.mkdir(parents=True, exist_ok=True)
     page.with_name("step.svg").write_text(drawing, encoding="utf-8")
     page.write_text("\n".join(lines), encoding="utf-8")
 
 
-def step_cell(comparison: StepComparison, way: str) -> str:
+def step_table(
+    comparisons: Sequence[StepComparison], cell: Callable[[StepComparison, str], str]
+) -> list[str]:
+    """Return a table with a row for each format and system, and a column for each window size."""
+    sizes = dict.fromkeys(each.size for each in comparisons)
+    rows = [
+        [f"`{format}`", way, *(cell(each, way) for each in comparisons if each.format == format)]
+        for format in dict.fromkeys(each.format for each in comparisons)
+        for way in comparisons[0].turns
+    ]
+    return table(["format", "", *sizes], rows)
+
+
+def cpu_cell(comparison: StepComparison, way: str) -> str:
     app_ms, servers_ms = (comparison.figure(way, name).median for name in ("app_ms", "servers_ms"))
     ratio = "" if way == TABLE else f", {times(comparison.advantage(way, TABLE))}"
     return f"{short(app_ms)} + {short(servers_ms)}{ratio}"
 
 
-def step_figures(size: str, comparisons: Sequence[StepComparison]) -> list[str]:
-    chosen = [each for each in comparisons if each.size == size]
-    rows = [
-        [
-            f"`{each.format}`",
-            way,
-            *(amount(each.figure(way, name)) for name in ("app_ms", "servers_ms", "waited_ms")),
-            f"{each.figure(way, 'messages').median:,.0f}",
-            f"{sum(turn.steps for turn in turns):,}",
-        ]
-        for each in chosen
-        for way, turns in each.turns.items()
-    ]
-    columns = ["app's CPU, ms", "servers' CPU, ms", "the app waits, ms", "messages", "steps"]
-    return [f"### {size}", "", *table(["format", "", *columns], rows), ""]
+def waiting_cell(comparison: StepComparison, way: str) -> str:
+    return amount(comparison.figure(way, "waited_ms"))
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:

@@ -20,7 +20,7 @@ def spread(values: Sequence[float]) -> Spread:
 
 @dataclass(frozen=True, slots=True)
 class StepTurn:
-    """An agent's steps in one turn of a system. All but `steps` are averages of a step."""
+    """An agent's steps in one turn of a system. All fields are averages of a step."""
 
     app_ms: float
     """CPU time of the app."""
@@ -30,7 +30,6 @@ class StepTurn:
     """From the append until the app has the window."""
     messages: float
     """In the window."""
-    steps: int
 
     @property
     def cpu_ms(self) -> float:

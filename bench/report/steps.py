@@ -174,7 +174,7 @@ class Player:
             servers_s = self.stack.cpu_s() - servers_before_s
             self._check(batch[-1][0])
         ms = 1e3 / steps
-        return StepTurn(app_s * ms, servers_s * ms, waited_s * ms, messages / steps, steps)
+        return StepTurn(app_s * ms, servers_s * ms, waited_s * ms, messages / steps)
 
     def _check(self, chat: str) -> None:
         """The app has the window that a whole read gives, and that ends with a new question."""
