@@ -19,7 +19,7 @@ from pathlib import Path
 
 NAME = "localkube/dir"
 VOLUMES = "/api/v1/persistentvolumes"
-POLL_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 1
 
 
 class Provisioner:
