@@ -65,6 +65,9 @@ OLDER = {
 OF_OLLAMA = {"codestral", "deepseek-coder", "devstral", "mistral-small"}
 """Without a tag, these are also Ollama's names for smaller models."""
 
+OPEN_WEIGHTS = re.compile(r"gemma|tiny-aya|aya|qwen3.*-\d+b|deepseek-v4\.1")
+"""Names that stand for open weights with a chat template, although one of `MAKERS` hosts them."""
+
 CORRECTIONS = {
     # 400,000 tokens are the request and its answer together.
     **dict.fromkeys(["gpt-5-pro", "gpt-5.1-codex"], (272_000, 128_000)),
@@ -98,7 +101,7 @@ def sizes(table: dict[str, dict[str, Any]]) -> dict[str, tuple[int, int]]:
     found: dict[str, tuple[int, int]] = dict(OLDER)
     for full_name, size in listed(table).items():
         name = read_name(full_name).dated
-        is_open = name in OF_OLLAMA or re.match(r"gemma|tiny-aya|aya|qwen3.*-\d+b", name)
+        is_open = name in OF_OLLAMA or OPEN_WEIGHTS.match(name)
         if table[full_name].get("litellm_provider") in MAKERS and not is_open:
             fits = (fixed for each, fixed in CORRECTIONS.items() if name.startswith(each))
             size = next(fits, size)
