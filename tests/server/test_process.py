@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import signal
 import socket
 import subprocess
@@ -223,6 +224,19 @@ def test_s5_requests_need_a_key_of_the_key_file_that_is_not_revoked(tmp_path: Pa
         )
         node.send(signal.SIGHUP)
         wait_until(lambda: call(url, key=second)[0] == 200, "the new key to work")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["serve", "gateway --upstream=http://127.0.0.1:1"])
+def test_sighup_during_the_start_does_not_end_a_service(command: str, tmp_path: Path) -> None:
+    def wait_for(pattern: str) -> None:
+        wait_until(lambda: re.search(pattern, "".join([*service.errors])), pattern, 60, 0.01)
+
+    words = [*COMMAND, *command.split(), "--port=0"]
+    with running_process(words, ready=False, cwd=tmp_path, PYTHONPROFILEIMPORTTIME="1") as service:
+        wait_for("import time.*aiohttp")
+        service.send(signal.SIGHUP)
+        wait_for('"event":"ready"|Gateway: ')
 
 
 @pytest.mark.slow

@@ -94,6 +94,15 @@ class CommandGroup(click.Group):
         entry = added().get(cmd_name)
         return None if entry is None else _load_added(entry)
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] in ("serve", "gateway"):
+            # SIGHUP asks a service to reload, but by default it ends the process. The imports take
+            # a second, and the files are read after them, so no reload is lost.
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        return super().resolve_command(ctx, args)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         others = {
             name: _load_added(entry).get_short_help_str(80) for name, entry in added().items()
