@@ -239,6 +239,16 @@ def test_sighup_during_the_start_does_not_end_a_service(command: str, tmp_path: 
         wait_for('"event":"ready"|Gateway: ')
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd needs Linux")
+def test_a_node_reports_to_systemd_when_it_is_ready(tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind("")  # The kernel chooses an abstract address.
+        systemd.settimeout(60)
+        address = "@" + systemd.getsockname()[1:].decode()
+        with running_node(tmp_path, "--shards=1", NOTIFY_SOCKET=address):
+            assert systemd.recv(100) == b"READY=1"
+
+
 @pytest.mark.slow
 def test_an_invalid_key_file_keeps_the_last_valid_keys(tmp_path: Path) -> None:
     file = tmp_path / "keys.jsonl"

@@ -18,6 +18,7 @@ import os
 import random
 import resource
 import signal
+import socket
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
@@ -218,6 +219,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
             tasks.spawn(node.health.run(node.conditions), "health")
             relieve_collector()
             await report_ready(settings, node, server, is_dev)
+            notify_systemd()
             await shutdown.requested.wait()
     finally:
         cancelling = asyncio.create_task(tasks.cancel())
@@ -422,6 +424,14 @@ async def report_ready(settings: Settings, node: Node, server: HttpServer, is_de
             "open_mode": settings.open_mode,
         },
     )
+
+
+def notify_systemd() -> None:
+    """Report readiness to a unit of `Type=notify`, as sd_notify(3) describes."""
+    if path := os.environ.get("NOTIFY_SOCKET"):
+        # A container may inherit the variable without the socket.
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+            systemd.sendto(b"READY=1", "\0" + path[1:] if path.startswith("@") else path)
 
 
 def banner(settings: Settings, url: str, contexts: int, *, is_all: bool) -> str:
