@@ -37,4 +37,4 @@ ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 EXPOSE 4000 4001
 VOLUME /var/lib/contextstore
 ENTRYPOINT ["contextstore"]
-CMD ["serve"]
+CMD ["serve", "--host=0.0.0.0", "--data-dir=/var/lib/contextstore"]

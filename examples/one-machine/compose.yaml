@@ -10,7 +10,6 @@ x-ours: &ours
 services:
   node:
     <<: *ours
-    command: [serve, --host=0.0.0.0, --data-dir=/var/lib/contextstore]
     environment:
       CONTEXTSTORE_API_KEYS: ${APP_KEY:?write the file .env},${ADMIN_KEY:?write the file .env}=read+write+admin
       CONTEXTSTORE_ARCHIVE_POSTGRES: ${POSTGRES_PASSWORD:+postgresql://postgres:${POSTGRES_PASSWORD}@postgres:5432/postgres}

@@ -198,7 +198,7 @@ def test_s5_a_public_address_without_keys_is_refused(tmp_path: Path) -> None:
     said = one_sentence(
         run_command("serve", "--host", "0.0.0.0", "--port", "0", "--data-dir", str(tmp_path))
     )
-    assert "API key" in said and "--open" in said
+    assert "CONTEXTSTORE_API_KEYS" in said and "--open" in said
 
 
 @pytest.mark.slow

@@ -607,9 +607,9 @@ class Settings:
             found += [(name, sentence) for name, file in peer_files.items() if file is None]
         if not self.has_keys and not self.open and not self.on_loopback:
             sentence = (
-                f"other machines can reach {self.host}, but no API key is configured; add "
-                "--api-keys-file (see `contextstore keys create --help`), or --open if the network "
-                "protects the node"
+                f"other machines can reach {self.host}, but no API key is configured; set "
+                "CONTEXTSTORE_API_KEYS, add --api-keys-file (see `contextstore keys create "
+                "--help`), or add --open if the network protects the node"
             )
             found.append(("host", sentence))
         if self.open and self.has_keys:
