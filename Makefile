@@ -186,7 +186,7 @@ $(VENV)/.tests: $(VENV)/.installed
 	$(WITH) node sh -c 'cd $* && npm ci --ignore-scripts --no-audit --no-fund'
 	@cp $< $@
 
-# For the image. setuptools would keep deleted modules in build/lib*.
+# For the image and for systemd. setuptools would keep deleted modules in build/lib*.
 wheel: $(VENV)/.python
 	rm -rf build/wheel build/lib* clients/python/build windows/build
 	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./windows ./clients/python
