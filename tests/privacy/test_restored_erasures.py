@@ -238,6 +238,29 @@ async def test_a_purge_that_was_undone_is_not_repeated_by_later_restores(tmp_pat
         assert await second.ids() == {"mistake"}
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize("has_log", [True, False])
+async def test_erasures_are_saved_from_a_stopped_node_without_a_new_backup(
+    tmp_path: Path, has_log: bool
+) -> None:
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "old", clock, shards=1) as old:
+        await old.chat("purged", "secret")
+        await old.chat("kept", "Hello")
+        await run(old, "create", folder)
+        await old.chat("later", "Hello")
+        await old.purge("purged")
+    if not has_log:
+        (tmp_path / "old/log.db").unlink()
+
+    saved = await backup("erasures", folder, "--from-data-dir", tmp_path / "old")
+
+    assert "Saved 1 new" in saved.output and ("may be missing" in saved.output) != has_log
+    async with served(tmp_path / "new", clock, shards=1) as new:
+        await run(new, "restore", folder)
+        assert await new.ids() == {"kept"}
+
+
 @pytest.mark.slow
 async def test_b4_surviving_disks_have_the_records_and_a_damaged_one_stops_the_restore(
     tmp_path: Path,

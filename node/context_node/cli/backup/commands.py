@@ -4,6 +4,7 @@ import atexit
 import os
 import re
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,12 @@ import click
 import msgspec
 
 from context_node.cli.archive.commands import archive_options, no_erasures_option
-from context_node.cli.backup.creation import BackupRequest, NodeSource, node_errors
+from context_node.cli.backup.creation import (
+    BackupRequest,
+    NodeSource,
+    node_errors,
+    save_erasures_of_directories,
+)
 from context_node.cli.backup.restorer import cancel_restore, has_backup, restore_backup
 from context_node.cli.cluster.text import table
 from context_node.cli.remote.client import open_client
@@ -51,6 +57,14 @@ OTHERS_NAMED_MAX = 5
 COLUMNS = ("NAME", "STATE", "STARTED", "CLUSTER", "CONTEXTS", "MESSAGES", "SIZE", "SENT")
 
 destination_argument = click.argument("destination_url", metavar="DESTINATION")
+directories_option = click.option(
+    "--from-data-dir",
+    "directories",
+    multiple=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Read this directory of a stopped node, not a cluster. Give it for each surviving node.",
+)
 
 
 def duration_s(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
@@ -95,14 +109,7 @@ def backup() -> None:
 @click.option("--name", metavar="NAME", help="Name of the backup. Default: its time.")
 @click.option("--full", is_flag=True, help="Send everything, also what earlier backups have.")
 @click.option("--exists-ok", is_flag=True, help="Succeed if a backup has this name already.")
-@click.option(
-    "--from-data-dir",
-    "directories",
-    multiple=True,
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    metavar="DIR",
-    help="Read this directory of a stopped node, not a cluster. Give it for each surviving node.",
-)
+@directories_option
 @archive_options
 @node_options
 @json_option()
@@ -237,30 +244,45 @@ async def cancel_command(url: str, key: str | None, quiet: bool) -> None:
 @backup.command("erasures")
 @destination_argument
 @click.option("--others", is_flag=True, help="Also name other clusters that have backups there.")
+@directories_option
 @node_options
 @json_option()
 @interruptible()
 async def erasures_command(
-    destination_url: str, others: bool, url: str, key: str | None, as_json: bool
+    destination_url: str,
+    others: bool,
+    directories: tuple[Path, ...],
+    url: str,
+    key: str | None,
+    as_json: bool,
 ) -> None:
     """Save the cluster's new records of erasures, so that a restore of any backup repeats them.
     Needs a key with scope admin.
 
     Each backup does this too. This command reads no contexts, so it can run every minute.
 
-    Example:
+    Use --from-data-dir before you delete a node's data for a restore. It needs no key, but as much
+    temporary space as the data.
+
+    Examples:
 
     \b
         contextstore backup erasures s3://backups/chat
+        contextstore backup erasures s3://backups/chat --from-data-dir /var/lib/contextstore
     """
-    with node_errors():
-        async with open_client(url, key) as client:
-            source = NodeSource(client)
-            origin = await source.origin()
-            destination = open_destination(destination_url, os.environ, create=True)
-            count = await save_erasures(
-                destination, source, origin, lambda sentence: click.echo(sentence, err=True)
-            )
+    if others and directories:
+        raise click.UsageError("Give either --others or --from-data-dir.")
+    warn = partial(click.echo, err=True)
+    if directories:
+        destination = open_destination(destination_url, os.environ, create=True)
+        count = await save_erasures_of_directories(destination, directories, warn)
+    else:
+        with node_errors():
+            async with open_client(url, key) as client:
+                source = NodeSource(client)
+                origin = await source.origin()
+                destination = open_destination(destination_url, os.environ, create=True)
+                count = await save_erasures(destination, source, origin, warn)
     result: dict[str, object] = {"erasures": count}
     sentence = f"Saved {count:,} new records of erasures."
     if others:

@@ -4,7 +4,7 @@
 import os
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -134,7 +134,7 @@ class BackupRequest:
         """Back up what these directories have. Raises `BackupError`, and as `open_archive`."""
         destination = open_destination(self.destination_url, os.environ, create=True)
         async with AsyncExitStack() as stack:
-            try:
+            with _directory_errors():
                 scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
                 survivors = stack.enter_context(open_survivors(directories, scratch))
                 read = None
@@ -147,13 +147,6 @@ class BackupRequest:
                         )
                     read = partial(_archived, archive)
                 source = await _recover(survivors, read, self.quiet)
-            except (OSError, StorageError, apsw.Error) as error:
-                raise BackupFailed(
-                    f"The directories cannot be copied: {error}. The copies need as much space as"
-                    " the data, in the folder that TMPDIR names."
-                ) from error
-            except msgspec.DecodeError as error:
-                raise BackupRefused("The log is of a newer version; use that one.") from error
             origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
             manifest = await self._create(
                 destination, source, origin, is_full=True, warnings=survivors.warnings()
@@ -191,6 +184,38 @@ class BackupRequest:
                 on_progress=show,
                 on_notice=bar.say,
             ).run()
+
+
+async def save_erasures_of_directories(
+    destination: Destination, directories: Sequence[Path], on_notice: Callable[[str], None]
+) -> int:
+    """As `save_erasures`, from the data directories of stopped nodes."""
+    with (
+        _directory_errors(),
+        tempfile.TemporaryDirectory() as scratch,
+        open_survivors(directories, Path(scratch)) as survivors,
+    ):
+        paths = {shard: await survivors.recover_state(shard) for shard in survivors.groups}
+        if survivors.may_lack_erasures:
+            on_notice(
+                "Warning: The data is damaged or incomplete, so records may be missing. After a"
+                " restore, repeat the latest erasures from your receipts or logs."
+            )
+        origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
+        return await save_erasures(destination, FileSource(paths), origin, on_notice)
+
+
+@contextmanager
+def _directory_errors() -> Iterator[None]:
+    try:
+        yield
+    except (OSError, StorageError, apsw.Error) as error:
+        raise BackupFailed(
+            f"The directories cannot be copied: {error}. The copies need as much space as"
+            " the data, in the folder that TMPDIR names."
+        ) from error
+    except msgspec.DecodeError as error:
+        raise BackupRefused("The log is of a newer version; use that one.") from error
 
 
 async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) -> FileSource:

@@ -144,6 +144,7 @@ class Survivors:
         self._directories = directories
         self._scratch = scratch
         self._absent: list[int] = []
+        self._damaged: list[int] = []
         self._uncertain: dict[int, int] = {}
         """By shard that may lack acknowledged writes: the time of the last write that it has."""
         self._losses: list[str] = []
@@ -154,6 +155,11 @@ class Survivors:
         """A new database with the newest state of a group; an empty one if no replica survived.
         Raises `StorageError`, `OSError`, and the errors of `archive` and of `bucket`, the object
         storage of files."""
+        path = await self.recover_state(shard, archive)
+        return Path(await self._without_lost_files(str(path), shard, bucket))
+
+    async def recover_state(self, shard: int, archive: ReadArchive | None = None) -> Path:
+        """As `recover`, but without checking the contents of files."""
         copies = [
             copy
             for number, path in enumerate(self._files.get(shard, ()))
@@ -168,6 +174,8 @@ class Survivors:
                 store = StateStore(str(self._scratch / f"{shard}-empty.db"), shard)
             else:
                 store = await self._replayed(chosen, intact is not None, archive)
+                if intact is None:
+                    self._damaged.append(shard)
                 if chosen.end != choices[0].end or not self._has_all_writes(shard, chosen):
                     self._uncertain[shard] = store.applied().clock_ms
             store.close()
@@ -177,7 +185,12 @@ class Survivors:
         for copy in copies:
             if copy.store.path != store.path:
                 remove_database(copy.store.path, REAL_DISK)
-        return Path(await self._without_lost_files(store.path, shard, bucket))
+        return Path(store.path)
+
+    @property
+    def may_lack_erasures(self) -> bool:
+        """Whether a recovered group was missing, damaged or possibly out of date."""
+        return bool(self._absent or self._uncertain or self._damaged)
 
     def warnings(self) -> list[str]:
         """What the recovered groups may lack, in sentences. Empty if they have every acknowledged
