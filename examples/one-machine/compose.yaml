@@ -37,7 +37,7 @@ services:
       test: [CMD, python3, -c, "import urllib.request as u; u.urlopen('http://localhost:4080/health/dependencies')"]
     depends_on: {node: {condition: service_healthy}}
 
-  backups:
+  backups: &backups
     <<: *ours
     init: true
     entrypoint: [sh, -c]
@@ -60,10 +60,23 @@ services:
       AWS_REGION:
       AWS_ENDPOINT_URL:
     volumes: ["backups:/var/backups/contextstore"]
-    healthcheck: # It is unhealthy if the last backup has failed.
+    healthcheck: # It is unhealthy if the last attempt has failed.
       test: [CMD, test, "!", -f, /tmp/failed]
       retries: 1
     depends_on: {node: {condition: service_healthy}}
+
+  # Saves the records of erasures, so that a restore repeats them even if the node's data is lost.
+  erasures:
+    <<: *backups
+    command:
+      - |
+        while :; do
+          if contextstore backup erasures "$$DESTINATION"
+          then rm -f /tmp/failed
+          else touch /tmp/failed
+          fi
+          sleep 300
+        done
 
   postgres:
     profiles: [archive]
