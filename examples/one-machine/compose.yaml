@@ -77,6 +77,8 @@ services:
           fi
           sleep 300
         done
+    # A restore first reads the newest records from the stopped node's data.
+    volumes: ["backups:/var/backups/contextstore", "data:/var/lib/contextstore:ro"]
 
   postgres:
     profiles: [archive]
