@@ -18,7 +18,7 @@ services:
     volumes: ["data:/var/lib/contextstore"]
     stop_grace_period: 30s
     healthcheck:
-      test: [CMD, python3, -c, "import urllib.request as u; u.urlopen('http://localhost:4000/health/ready')"]
+      test: python3 -c "import urllib.request as u; u.urlopen('http://localhost:4000/health/ready')"
       interval: 5s
       start_period: 30m # A start replays the log, and may migrate the files.
 
@@ -34,7 +34,7 @@ services:
     extra_hosts: ["host.docker.internal:host-gateway"]
     stop_grace_period: 130s # Running answers get two minutes.
     healthcheck: # It is unhealthy if it does not reach the model or the node.
-      test: [CMD, python3, -c, "import urllib.request as u; u.urlopen('http://localhost:4080/health/dependencies')"]
+      test: python3 -c "import urllib.request as u; u.urlopen('http://localhost:4080/health/dependencies')"
     depends_on: {node: {condition: service_healthy}}
 
   backups: &backups
