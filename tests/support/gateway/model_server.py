@@ -161,8 +161,10 @@ class Model:
 
 
 @contextmanager
-def running_model(limit: int = 100_000, *, lists_limit: bool = True) -> Iterator[Model]:
-    """On a free port, in a thread."""
+def running_model(
+    limit: int = 100_000, *, lists_limit: bool = True, address: tuple[str, int] = ("127.0.0.1", 0)
+) -> Iterator[Model]:
+    """In a thread, by default on a free port."""
     model, loop = Model(limit=limit, lists_limit=lists_limit), asyncio.new_event_loop()
     app = web.Application(client_max_size=64 << 20)
     app.add_routes(
@@ -173,7 +175,7 @@ def running_model(limit: int = 100_000, *, lists_limit: bool = True) -> Iterator
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     asyncio.run_coroutine_threadsafe(runner.setup(), loop).result()
-    asyncio.run_coroutine_threadsafe(web.TCPSite(runner, "127.0.0.1", 0).start(), loop).result()
+    asyncio.run_coroutine_threadsafe(web.TCPSite(runner, *address).start(), loop).result()
     model.url = f"http://127.0.0.1:{runner.addresses[0][1]}/v1"
     try:
         yield model
