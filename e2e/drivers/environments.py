@@ -192,7 +192,8 @@ class Localkube:
             base.result()
 
     def _make_base_image(self) -> None:
-        if not programs.on_path("containerd", "buildah", "mmdebstrap", "nft", "catatonit"):
+        known = run("dpkg-query", "--show", "--showformat=${Package}=${db:Status-Status} ").split()
+        if any(f"{package}=installed" not in known for package in PACKAGES):
             print(f"Installing from Debian: {' '.join(PACKAGES)}", flush=True)
             apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
             run(*apt, "update", timeout_s=600)
