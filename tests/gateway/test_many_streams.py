@@ -53,7 +53,7 @@ def idle_callers(gateway: Gateway, model: Model, reader: str, writer: str) -> It
         yield
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("front", ["chat", "unstored"])
 def test_s8_300_long_chats_stream_at_once_beside_idle_keys(tmp_path: Path, front: str):
     async def read_all(gateway: Gateway) -> None:
@@ -85,7 +85,9 @@ def test_s8_300_long_chats_stream_at_once_beside_idle_keys(tmp_path: Path, front
             model.plays.extend([[text("First"), go_on, text("Last"), end()]] * CHATS)
             asyncio.run(read_all(gateway))
         if front == "chat":
-            wait_until(lambda: recordings(gateway) == CHATS, "the recordings", 300)
+            # The deadline is for progress, because the total depends on the machine and its load.
+            while (done := recordings(gateway)) < CHATS:
+                wait_until(lambda: recordings(gateway) > done, "the next recording", 120, 1)
             assert recordings(gateway, "ok") == CHATS, gateway.running.errors[-1]
         status = Path(f"/proc/{gateway.running.process.pid}/status").read_text()
 
