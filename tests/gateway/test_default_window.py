@@ -116,6 +116,22 @@ def test_w14_a_rule_outlives_many_short_requests(window: Window):
     assert all(f"Now fix bug {at}." in text_of([quotes, *rest]) for at in range(23))
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    "beginning",
+    [
+        "<system_instruction>\nWork in this folder.\n</system_instruction>\n\nFix it.",
+        "[ERROR] The build failed. Fix it.",
+        "Add a help <command> option.",
+    ],
+)
+def test_w14_a_request_may_begin_like_the_text_of_an_app(window: Window, beginning: str):
+    old, task = user("Cancel my order 77."), user(f"{beginning} Never push to main.")
+    history = [old, assistant("Cancelled."), task, *work(12), assistant("More?"), user("Go on.")]
+    sent = window([*history, *work(12)])
+    assert old not in sent and "Never push to main." in text_of(sent)
+
+
 def test_w14_a_fact_outlives_a_long_chat(window: Window):
     history = [*talk(2), user("I am allergic to nuts."), assistant("Noted."), *talk(50)]
     assert "I am allergic to nuts." in text_of(window([*history, user("A snack?")]))

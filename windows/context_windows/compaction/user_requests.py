@@ -35,9 +35,10 @@ and Codex."""
 _FROM_APP = re.compile(
     r"\s*+(?:<(?:returncode|output|observation|warning|error|tool[_-]|function_|system[_-]|bash-"
     r"|(?:local-)?command-(?!args)|task-notification|environment_|turn_aborted|\w{1,20}_notification)"
-    r"|\[(?:system\]|error\]|request interrupted|[^\]\n]{1,200}+\] result:)"
+    r"|\[error\] you did not use a tool"
+    r"|\[(?:system\]|request interrupted|[^\]\n]{1,200}+\] result:)"
     r"|(?:observation|tool result|execution logs|call id):|(?:output|result):\n"
-    r"|[^\n]{0,40}<command>|# agents\.md instructions|base directory for this skill:"
+    r"|(?:the last command )?<command>|# agents\.md instructions|base directory for this skill:"
     r"|caveat: the messages below)",
     re.ASCII | re.IGNORECASE,
 )
@@ -48,7 +49,8 @@ _TYPED_TAGS = ("task", "feedback", "answer", "user_message", "user_query", "comm
 """The names of the tags in which apps wrap the text that the user typed."""
 _NEW_TASK = "New task:\n"
 """The prefix with which smolagents appends a user's new task to the last output."""
-_REMINDER, _REMINDER_END = "<system-reminder>", "</system-reminder>"
+_NOTICE_TAGS = ("system-reminder", "system_instruction", "system-instruction")
+"""The names of the tags in which Claude Code and Conductor put notices before the user's text."""
 _RESULT_HEADER = re.compile(r"\[[^\]\n]{1,200}+\] Result:\s*+")
 """Matches the header that Cline sends as a separate text part before a tool's output."""
 _REFUSAL, _REASON = "The user doesn't want to proceed", "the user said:\n"
@@ -201,9 +203,10 @@ def _typed_as_text(text: str) -> tuple[str, bool]:
     and whether the user certainly typed it."""
     if not _FROM_APP.match(text):
         return text, True
-    if text.lstrip(" \n").startswith(_REMINDER):
-        rest = "".join([each.rpartition(_REMINDER_END)[2] for each in text.split(_REMINDER)])
-        return "" if _FROM_APP.match(rest) else rest, True
+    if text.lstrip(" \n").startswith(tuple(f"<{tag}>" for tag in _NOTICE_TAGS)):
+        for tag in _NOTICE_TAGS:
+            text = "".join([each.rpartition(f"</{tag}>")[2] for each in text.split(f"<{tag}>")])
+        return "" if _FROM_APP.match(text) else text, True
     if text.startswith("<command-"):
         return _in_tags(text), True
     if header := _RESULT_HEADER.match(text):
