@@ -109,6 +109,10 @@ class RequestFitter:
                 window = await self._fit(limits, limits.budget_leaving(answer_tokens))
                 if not self.lacks_question(window):
                     break
+        elif self.is_summary and is_last_message_cut(window):
+            larger = await self._fit(limits, limits.budget_leaving(short))
+            if not is_last_message_cut(larger):
+                return larger
         elif self._lacks_previous_answer(window):
             larger = await self._window(limits, limits.budget_leaving(short))
             if not (self._lacks_previous_answer(larger) or self.lacks_question(larger)):

@@ -236,6 +236,14 @@ def test_an_apps_own_request_for_a_summary_loses_its_middle(rig: Rig, front: str
     assert error_of(rig.ask(front, [system, *talk(1, 5), chat])) == TOO_LONG
 
 
+@pytest.mark.parametrize("front", FRONTS)
+def test_a_request_for_a_summary_arrives_whole_if_a_short_answer_fits(rig: Rig, front: str):
+    rig.serve(8_000)
+    history = [{"role": "system", "content": "Summarize the contract."}, said("user", 6_500)]
+    rig.ask(front, history).raise_for_status()
+    assert rig.sent == history
+
+
 @pytest.mark.parametrize("seed", seeds(3))
 def test_a_generated_request_arrives_whole_or_is_answered_or_cannot_fit(rig: Rig, seed: int):
     random = Random(seed)
