@@ -7,6 +7,7 @@ import pytest
 
 from context_node.cluster.replication.pending import WAIT_TICKS_MAX, Reader
 from context_node.control.placement.shard_ids import shard_for
+from context_node.state.api.errors import PolicyDeleted
 from context_node.state.api.requests import PolicyChoice, PutContext, PutPolicy
 from support.api.service_calls import append, everything, list_ids
 from support.disks.stored_text import files_with
@@ -84,7 +85,11 @@ def test_h5_a_read_waits_until_its_read_index_is_applied(tmp_path: Path) -> None
     run(check())
 
 
-def test_a_policy_reaches_the_shards_of_every_leader(tmp_path: Path) -> None:
+def test_a_policy_is_in_force_on_every_leader_when_its_change_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("context_node.service.policies.COPY_INTERVAL_S", 3600)
+
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
         for shard in range(SHARDS):
@@ -94,19 +99,17 @@ def test_a_policy_reaches_the_shards_of_every_leader(tmp_path: Path) -> None:
         await cluster.nodes[2].service.policies.put_policy(
             "short", PutPolicy("last_n", {"limit": 3})
         )
-
-        async def is_everywhere() -> bool:
-            return all(
-                replica.machine.policies.keys() == {"short"}
-                for node in cluster.nodes
-                for replica in node.replicas
-            )
-
-        await until(is_everywhere)
         for number in range(8):
             await cluster.nodes[number % 3].service.writes.put_context(
                 f"c{number}", PutContext(policy=PolicyChoice(ref="short"))
             )
+
+        await cluster.nodes[2].service.policies.delete_policy("short")
+        for number in range(8):
+            with pytest.raises(PolicyDeleted):
+                await cluster.nodes[number % 3].service.writes.put_context(
+                    f"d{number}", PutContext(policy=PolicyChoice(ref="short"))
+                )
         await cluster.stop()
 
     run(check())

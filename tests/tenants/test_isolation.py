@@ -16,7 +16,6 @@ from context_node.http.auth import confine
 from context_node.http.responses import Forbidden
 from context_node.http.routing import Routes
 from support.api.tenant_cluster import Caller, TenantCluster
-from support.machine.waiting import wait_until
 from support.media import png
 
 pytestmark = pytest.mark.slow
@@ -146,7 +145,7 @@ def tenants(cluster: TenantCluster) -> list[Caller]:
         body = {"policy": {"ref": name.format(tenant.prefix)}}
         for shard in range(SHARDS):
             path = f"/v1/contexts/{id_in_shard(f'{tenant.prefix}probe', shard)}"
-            wait_until(lambda: tenant.send("PUT", path, body).is_success, "the policy")  # noqa: B023
+            tenant.call("PUT", path, body)
     return found
 
 

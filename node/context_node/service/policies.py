@@ -74,7 +74,7 @@ class NamedPolicies(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
-        """Create or replace a policy. Returns when every shard that this node leads has it.
+        """Create or replace a policy. Returns when every shard with a working leader has it.
 
         Raises `InvalidPolicy` for an unknown strategy, a wrong config or an unusable key,
         `TooLarge` above `POLICIES_BYTES_MAX`, and `OutcomeUnknown` if the policy was stored but a
@@ -152,7 +152,7 @@ class NamedPolicies(Operations):
 
     async def keep_copying(self) -> None:
         """In a cluster: keep copying policies from this node's replica of the system group to the
-        shards that it leads, until cancelled. The node that took the PUT may lead none of them."""
+        shards that it leads, until cancelled. A PUT does not reach a shard that has no leader."""
         while True:
             await asyncio.sleep(COPY_INTERVAL_S)
             system = self.shards.held(SYSTEM_SHARD)
@@ -164,7 +164,7 @@ class NamedPolicies(Operations):
 
     async def _copy_stored(self, record: PolicyRecord) -> None:
         """Copy a policy that the system group has just stored. Raises `OutcomeUnknown` if a shard
-        refuses it: any other error would mean that the PUT had no effect."""
+        on this node refuses it: any other error would mean that the PUT had no effect."""
         try:
             await self._copy(record)
         except ApiError as error:
@@ -173,14 +173,27 @@ class NamedPolicies(Operations):
                 f" {error.message}"
             )
             raise OutcomeUnknown(text, retry_after_s=1) from None
+        await self._copy_on_other_leaders()
 
-    async def copy_all(self, replica: Replica) -> bool:
-        """Copy all policies to one shard. Returns whether it has them; if not, it has a new
-        leader."""
-        records = await self._records()
+    async def _copy_on_other_leaders(self) -> None:
+        """Have the other nodes copy now, so that the caller's next request finds the change. A
+        shard that is down must not block it; `keep_copying` updates that shard when it returns."""
+        if self.router is None:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self.router.endpoint.leader_wait_s):
+                for shard in range(self.shards.count):
+                    with suppress(ApiError):
+                        await self.copy_policies(shard)
+
+    @write(On.SHARD_LEADER)
+    async def copy_policies(self, shard: int) -> None:
+        """Give a shard the policies of the system group, before its contexts refer to them."""
+        replica, records = self.shards.replica(shard), await self._records()
         for record in records:
             await self._copy_in_turn(replica, record)
-        return not any(_lacks(replica, record) for record in records)
+        if any(_lacks(replica, record) for record in records):
+            raise NotShardLeader("The shard has a new leader; try again shortly.")
 
     async def _records(self) -> list[PolicyRecord]:
         system = await self.shards.current(SYSTEM_SHARD)

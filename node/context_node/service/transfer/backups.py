@@ -257,7 +257,7 @@ class Backups(Operations):
 
     async def _add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
         kept = await self.restore_policies(name, policies)
-        await self._on_all_shards(self.copy_policies)
+        await self._on_all_shards(self.policies.copy_policies)
         return ClusterRestore((await self.get_restore()).shards, kept)
 
     @write(On.SHARD_LEADER)
@@ -342,12 +342,6 @@ class Backups(Operations):
         return [
             one.name for one in records if not has_same_settings(policies[one.name].record, one)
         ]
-
-    @write(On.SHARD_LEADER)
-    async def copy_policies(self, shard: int) -> None:
-        """Give a shard the policies of the system group, before its contexts refer to them."""
-        if not await self.policies.copy_all(self.shards.replica(shard)):
-            raise Unavailable("The shard has a new leader; try again shortly.", retry_after_s=1)
 
     async def _check_policies(self, policies: list[PolicyRecord]) -> None:
         for record in policies:
