@@ -245,6 +245,8 @@ def test_compose_serves_backs_up_and_restores_without_purged_chats(machine: Mach
         wait_for_log("backups", "Backups that stay: 2")
         for service in ("gateway", "backups", "erasures"):
             machine.shell(f"podman healthcheck run contextstore-{service}-1")
+        machine.shell(f"{prepare}export BACKUP_DESTINATION=/tmp\n! ({COMPOSE_RESTORE})")
+        assert len(chats(key)) == 2, "without a backup, nothing is deleted"
 
         purge("chat-1", key)
         restore_while_an_app_writes(machine, prepare + COMPOSE_RESTORE, key)
