@@ -157,5 +157,7 @@ def test_a_restore_without_a_name_never_guesses_among_clusters(
         )
         assert refused.returncode == 2
         assert b"backup good, 1 contexts" in refused.stderr and b"backup empty, 0" in refused.stderr
+        # Scripts verify before they delete any data, so this must refuse too.
+        assert run_command("backup", "verify", folder).returncode == 2
         cancel = run_command("backup", "cancel-restore", "--url", new.url)
         assert cancel.stdout == b"No restore is under way.\n"

@@ -18,10 +18,8 @@ from context_node.cli.remote.progress import ProgressBar
 from context_node.jobs.backup.catalog import (
     check_backup,
     checked_entries,
-    clusters_text,
     find_backup,
     list_entries,
-    newest_of_clusters,
 )
 from context_node.jobs.backup.destination import Destination, NoFolder, open_destination
 from context_node.jobs.backup.erasures import (
@@ -126,11 +124,6 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
     if name is None and begun:
         with suppress(BackupRefused):  # It is in another destination.
             return await find_backup(destination, backup_id_in(begun[0]))
-    if name is None and len(newest := newest_of_clusters(await list_entries(destination))) > 1:
-        raise BackupRefused(
-            f"{destination.url} has backups of {len(newest)} clusters, so name the backup to"
-            f" restore. The clusters: {clusters_text(newest)}."
-        )
     return await find_backup(destination, name)
 
 

@@ -221,8 +221,14 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
     """The newest finished backup with this name or id, or of all. `check_backup` reads its objects.
 
     Raises `BackupRefused` if there is none, or if it is damaged or of another version; an older
-    backup is never chosen instead. Also raises `BackupFailed`."""
+    backup is never chosen instead. Without a name, it also refuses to choose among several
+    clusters. Also raises `BackupFailed`."""
     entries = await checked_entries(destination)
+    if name is None and len(newest := newest_of_clusters(entries)) > 1:
+        raise BackupRefused(
+            f"{destination.url} has backups of {len(newest)} clusters, so name the backup to"
+            f" restore or verify. The clusters: {clusters_text(newest)}."
+        )
     named = [entry for entry in entries if name in (None, entry.name, entry.id)]
     if not named:
         what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"
