@@ -1,7 +1,9 @@
 """The operator runs a gateway by the rules of the nodes, and counts it in `Ready`."""
 
+import os
 from copy import deepcopy
 from typing import Any
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import pytest
@@ -9,6 +11,7 @@ import pytest
 from context_gateway.process import gateway as gateway_command
 from context_operator.resources import backup_jobs, gateway, names, statefulset
 from context_operator.resources.spec import Cluster, Object, parse_cluster
+from contextstore.policies import SIMPLE_STRATEGIES
 from support.gateway.gateways import running_gateway
 from support.gateway.model_server import running_model
 from support.kubernetes.operator_runner import Operator, Run
@@ -26,18 +29,45 @@ def deployment(of: Cluster, found: Object | None = None) -> Object:
     return gateway.deployment(of, "image:1", found, is_tls=False, assigns_user=False)
 
 
+def parsed_options(of: Cluster) -> Object:
+    """What the gateway's command makes of the arguments and the variables of its container."""
+    container = deployment(of)["spec"]["template"]["spec"]["containers"][0]
+    with patch.dict(os.environ, {each["name"]: each["value"] for each in container["env"]}):
+        return gateway_command.make_context("", container["args"][1:]).params
+
+
 def test_the_pods_get_their_own_secret_and_not_that_of_the_nodes() -> None:
     pod = deployment(cluster())["spec"]["template"]["spec"]
     [secret] = [each["secret"] for each in pod["volumes"] if each["name"] == "gateway-secret"]
     assert secret["items"] == [{"key": "gateway-secret", "path": "secret"}]
-    assert "--secret-file=/etc/contextstore/gateway/secret" in pod["containers"][0]["args"]
+    assert str(parsed_options(cluster())["secret_file"]) == "/etc/contextstore/gateway/secret"
     assert pod["containers"][0]["startupProbe"]["httpGet"]["path"] == "/health/live"
 
 
 def test_the_gateway_allows_the_same_origins_as_the_nodes() -> None:
-    pod = deployment(cluster(config={"cors_origins": "https://a, https://b"}))["spec"]["template"]
-    options = gateway_command.make_context("", pod["spec"]["containers"][0]["args"][1:]).params
+    options = parsed_options(cluster(config={"cors_origins": "https://a, https://b"}))
     assert options["cors_origins"] == {"https://a", "https://b"}
+
+
+@pytest.mark.parametrize("name", [*SIMPLE_STRATEGIES, "support"])
+def test_a_policy_ref_is_never_taken_for_a_strategy(name: str) -> None:
+    options = parsed_options(cluster(gateway={**GATEWAY, "policyRef": {"name": name}}))
+    assert options["policy"] == {"ref": name}
+
+
+def test_the_image_of_0_1_understands_the_arguments() -> None:
+    spec = {"upstream": "http://vllm:8000", "policyRef": {"name": "support"}}
+    pod = deployment(cluster(gateway=spec, config={"cors_origins": "*"}))["spec"]["template"]
+    given = dict(each.split("=") for each in pod["spec"]["containers"][0]["args"][1:])
+    assert given.keys() == {
+        "--upstream",
+        "--url",
+        "--host",
+        "--policy",
+        "--truncation",
+        "--drain-s",
+    }
+    assert given["--policy"] == "support"
 
 
 def test_all_pods_get_the_additions_of_the_pod_template() -> None:

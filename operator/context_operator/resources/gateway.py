@@ -7,6 +7,8 @@ from context_operator.resources.spec import Cluster, GatewaySpec, Object
 
 KEY_DIR, KEY_FILE = "/etc/contextstore/upstream", "key"
 SECRET_DIR = "/etc/contextstore/gateway"
+STRATEGIES = ("auto", "agent", "last_n", "semantic", "manual")
+"""The names that the gateway's `--policy` takes for a strategy, and not for a stored policy."""
 REPLICAS = 2
 """Number of pods, unless the spec or an autoscaler sets another."""
 
@@ -26,6 +28,7 @@ def deployment(
     container = {
         **_container(gateway, image, is_tls=is_tls),
         "args": ["gateway", *_options(cluster, gateway, drain_s, is_tls=is_tls)],
+        "env": _environment(cluster),
         "volumeMounts": [
             {"name": volume["name"], "mountPath": path, "readOnly": True}
             for path, volume in files.items()
@@ -84,24 +87,36 @@ def _is_scaled_by_others(found: Object | None) -> bool:
 
 
 def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bool) -> list[str]:
+    policy = gateway.policy_ref and gateway.policy_ref.name
     options = {
         "upstream": gateway.upstream,
         "url": names.client_url(cluster, is_tls=is_tls),
         "host": "",  # IPv4 and IPv6
         "upstream-key-file": gateway.secret_ref and f"{KEY_DIR}/{KEY_FILE}",
-        "secret-file": f"{SECRET_DIR}/{names.SECRET_FILE}",
         "context-tokens": gateway.context_tokens,
         "model-family": gateway.model_family,
-        # The bare name could be that of a strategy.
-        "policy": gateway.policy_ref and json.dumps({"ref": gateway.policy_ref.name}),
+        "policy": json.dumps({"ref": policy}) if policy in STRATEGIES else policy,
         "truncation": gateway.truncation,
-        "cors-origins": cluster.spec.config.get("cors_origins"),
         "drain-s": drain_s,
     }
     if is_tls:
         files = {"tls-cert-file": "tls.crt", "tls-key-file": "tls.key", "ca-file": "ca.crt"}
         options |= {option: f"{names.TLS_DIR}/{file}" for option, file in files.items()}
     return [f"--{name}={value}" for name, value in options.items() if value is not None]
+
+
+def _environment(cluster: Cluster) -> list[Object]:
+    """The options that 0.1 lacks. A cluster may still run that image, which refuses an unknown
+    argument but ignores an unknown variable."""
+    options = {
+        "SECRET_FILE": f"{SECRET_DIR}/{names.SECRET_FILE}",
+        "CORS_ORIGINS": cluster.spec.config.get("cors_origins"),
+    }
+    return [
+        {"name": f"CONTEXTSTORE_GATEWAY_{name}", "value": value}
+        for name, value in options.items()
+        if value is not None
+    ]
 
 
 def _container(gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
