@@ -268,7 +268,7 @@ class Upstream:
         Closing the generator cancels the call. Raises `Overflow` if the prompt is too long, and
         `ApiError` for other failures.
         """
-        outcome, is_first = "cancelled", True
+        outcome, is_first = "", True
         try:
             with self._translated():
                 async with self._post(api_key, prompt, _passed_on(headers)) as response:
@@ -283,14 +283,14 @@ class Upstream:
                             if error_at and not is_first:
                                 yield Reply(200, passed, data[:error_at])
                             raise ContextFull
-                        is_first = False
+                        outcome, is_first = outcome or _outcome_in_stream(data), False
                         yield Reply(200, passed, data)
-                    outcome = "ok"
+                    outcome = outcome or "ok"
         except ApiError as error:
             outcome = _outcome(error)
             raise
         finally:
-            self._metrics.calls.labels(outcome).inc()
+            self._metrics.calls.labels(outcome or "cancelled").inc()
 
     async def forward(
         self,
@@ -304,7 +304,7 @@ class Upstream:
         response in fragments. Closing the generator cancels the call. Raises `ApiError`."""
         sent = [*_passed_on(headers), ("Content-Length", str(len(body)))]
         options = {"params": query, "headers": sent, "data": _in_pieces(body)}
-        outcome = "cancelled"
+        outcome = ""
         try:
             with self._translated():
                 async with self._send(
@@ -314,13 +314,14 @@ class Upstream:
                         raise await self._refusal(response)
                     passed = _passed_on(response.headers)
                     async for data in self._pieces(response):
+                        outcome = outcome or _outcome_in_stream(data)
                         yield Reply(response.status, passed, data)
-                    outcome = "ok"
+                    outcome = outcome or "ok"
         except ApiError as error:
             outcome = _outcome(error)
             raise
         finally:
-            self._metrics.calls.labels(outcome).inc()
+            self._metrics.calls.labels(outcome or "cancelled").inc()
 
     async def _call(self, api_key: str, path: str, body: Json | None) -> bytes:
         """See `ollama.Call`."""
@@ -472,6 +473,14 @@ def _outcome(error: ApiError) -> str:
     if error.status == 429:
         return "rate_limited"
     return "failed" if error.status >= 500 else "refused"
+
+
+def _outcome_in_stream(data: bytes) -> str:
+    """Return the `outcome` label if this fragment of a stream has an error or the last event, in
+    OpenAI's or Anthropic's form, and otherwise "". JSON escapes such bytes in an answer's text."""
+    if b'data: {"error"' in data or b"event: error\n" in data:
+        return "failed"
+    return "ok" if b"data: [DONE]\n" in data or b"event: message_stop\n" in data else ""
 
 
 async def _in_pieces(body: bytearray) -> AsyncIterator[bytes]:

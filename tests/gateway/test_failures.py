@@ -91,6 +91,25 @@ def test_a_caller_that_leaves_cancels_the_model(gateway: Gateway, model: Model, 
 
 
 @pytest.mark.slow
+def test_a_relayed_stream_counts_by_its_last_event(model: Model):
+    def wait_for(line: str) -> None:
+        metrics = one.url.removesuffix("/v1") + "/metrics"
+        wait_until(lambda: f"upstream_calls_total{line}" in one.http.get(metrics).text, line)
+
+    with running_gateway(None, model.url) as one:
+        model.plays.append([text("Half"), {"error": {"message": "out of memory", "code": 500}}])
+        assert one.chat([user("One")], stream=True).status_code == 200
+        wait_for('{outcome="failed"} 1')
+
+        # This answer only quotes an error, and its caller leaves before the server closes.
+        model.plays.append([text('data: {"error"'), end(), b"data: [DONE]\n\n", threading.Event()])
+        body = {"model": "chat", "messages": [user("Two")], "stream": True}
+        with one.http.stream("POST", "/chat/completions", json=body) as response:
+            assert "data: [DONE]" in response.iter_lines()
+        wait_for('{outcome="ok"} 1')
+
+
+@pytest.mark.slow
 def test_a_server_that_stalls_or_is_gone_is_named(
     model: Model, node: RunningNode, keys: dict[str, str]
 ):
