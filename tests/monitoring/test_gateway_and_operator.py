@@ -223,7 +223,8 @@ def test_good_calls_give_no_error_responses(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "alert"), [(429, "GatewayRequestsFailing"), (500, "GatewayNotHealthy")]
+    ("status", "alert"),
+    [(429, "GatewayRequestsFailing"), (500, "GatewayNotHealthy"), (404, "GatewayNotHealthy")],
 )
 def test_a_model_that_refuses_every_call_is_red(world: World, status: int, alert: str) -> None:
     world.model.refusal = lambda _request: (status, {"error": {"message": "No."}})

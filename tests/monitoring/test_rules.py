@@ -36,6 +36,7 @@ WELL: Values = {
     'gateway_requests_total status="200"': "0+100x40",
     'gateway_requests_total status="429"': "0+50x40",  # the limit of a key
     f'{CALLS}"ok"': "0+100x40",
+    f'{CALLS}"refused"': "0+50x40",  # the mistakes of a caller
     f'{RECORDINGS}"ok"': "0+100x40",
     "operator_clusters": 1,
     "archive_late": 0,
@@ -155,6 +156,10 @@ def test_each_alert_fires_in_its_condition_and_only_there(tmp_path: Path) -> Non
             labels += ',key="k"'
         series = node(N1, {**WELL, **changes}, seen) | node(OTHER_N1)
         stories.append(story(alert, series, f"{alert} {labels}"))
+    for outcome in ("refused", "cancelled"):
+        calls = {f'{CALLS}"ok"': 7, f'{CALLS}"refused"': 7, f'{CALLS}"{outcome}"': "0+2x40"}
+        series = node(N1, {**WELL, **calls}) | node(OTHER_N1)
+        stories.append(story(f"every call is {outcome}", series, f"GatewayNotHealthy {OURS}"))
     isolated = {
         "shards_leaderless": 32,
         **{f'node_condition node="{name}",condition="unreachable"': 1 for name in ("n1", "n3")},

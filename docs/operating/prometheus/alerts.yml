@@ -265,7 +265,7 @@ groups:
       summary: No gateway runs and reaches the store.
       runbook_url: http://127.0.0.1:4000/runbook#the-gateway-is-down
   - alert: ContextStoreGatewayNotHealthy
-    expr: min by (namespace, job) (contextstore_gateway_upstream_up{}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{}[5m])) > 0) > 0.05
+    expr: min by (namespace, job) (contextstore_gateway_upstream_up{}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{}[5m])) > 0) > 0.05 or (60 * sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome=~"refused|cancelled"}[5m])) > 1 unless sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="ok"}[5m])) > 0)
     for: 5m
     labels:
       severity: critical
@@ -273,7 +273,7 @@ groups:
       summary: The gateway's calls of the model fail.
       runbook_url: http://127.0.0.1:4000/runbook#the-gateway-does-not-reach-the-model
   - alert: ContextStoreGatewayRequestsFailing
-    expr: sum by (namespace, job) (rate(contextstore_gateway_requests_total{status=~"5.."}[5m]) or rate(contextstore_gateway_upstream_calls_total{outcome="rate_limited"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_requests_total{}[5m])) > 0) > 0.05 and on (namespace, job) contextstore_gateway_store_up{} == 1 unless on (namespace, job) (min by (namespace, job) (contextstore_gateway_upstream_up{}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{}[5m])) > 0) > 0.05)
+    expr: sum by (namespace, job) (rate(contextstore_gateway_requests_total{status=~"5.."}[5m]) or rate(contextstore_gateway_upstream_calls_total{outcome="rate_limited"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_requests_total{}[5m])) > 0) > 0.05 and on (namespace, job) contextstore_gateway_store_up{} == 1 unless on (namespace, job) (min by (namespace, job) (contextstore_gateway_upstream_up{}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="failed"}[5m])) / (sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{}[5m])) > 0) > 0.05 or (60 * sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome=~"refused|cancelled"}[5m])) > 1 unless sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{outcome="ok"}[5m])) > 0))
     for: 5m
     labels:
       severity: critical

@@ -25,6 +25,7 @@ API = 'route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"'
 WINDOW = "[5m]"
 """The range of rates. It has enough samples with a scrape interval of up to a minute."""
 
+UNANSWERED_PER_MINUTE_MAX = 1
 ERROR_SHARE_MAX = 0.05
 LATENCY_S_MAX = 1
 STORAGE_SHARE_MAX = 0.9
@@ -230,11 +231,17 @@ def gateway_faults(matchers: str) -> GatewayFaults:
 
     unreachable = f"min by ({CLUSTER}) (contextstore_gateway_upstream_up{{{matchers}}}) == 0"
     failed = exceeds(rate("upstream_calls", 'outcome="failed"'), rate("upstream_calls"))
+    # Single callers cause these too. If nothing succeeds, the model hangs or has been removed.
+    unanswered, answered = (
+        f"sum by ({CLUSTER}) ({rate('upstream_calls', only)})"
+        for only in ('outcome=~"refused|cancelled"', 'outcome="ok"')
+    )
+    silent = f"60 * {unanswered} > {UNANSWERED_PER_MINUTE_MAX} unless {answered} > 0"
     # Not every 429: a key that exceeds its own limit is no fault of the service.
     errors = rate("requests", 'status=~"5.."'), rate("upstream_calls", 'outcome="rate_limited"')
     lost, tried = rate("recordings", 'outcome="failed"'), rate("recordings", 'outcome!="skipped"')
     return GatewayFaults(
-        model=f"{unreachable} or {failed}",
+        model=f"{unreachable} or {failed} or ({silent})",
         requests=exceeds(" or ".join(errors), rate("requests")),
         recordings=exceeds(lost, tried),
     )
