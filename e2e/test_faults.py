@@ -293,7 +293,9 @@ def test_the_operator_dies_after_every_step(cluster: Cluster, operator: str) -> 
     )
     cluster.wait_ready(3)
     selector = "app.kubernetes.io/name=contextstore-operator"
-    log = kubectl("-n", operator, "logs", "-l", selector, "--tail=-1")
+    # Not the log: it begins anew if an operator loses its Lease on a busy machine.
+    pods = kubectl("-n", operator, "get", "pods", "-l", selector, "-o", "name").split()
+    marks = " ".join(kubectl("-n", operator, "exec", pod, "--", "ls", "/tmp") for pod in pods)
     for step in (
         "SetReplicas",
         "MarkNodes",
@@ -303,7 +305,7 @@ def test_the_operator_dies_after_every_step(cluster: Cluster, operator: str) -> 
         "DeleteVolume",
         "TransferLeaders",
     ):
-        assert f"restarting at {step}" in log
+        assert f"crashed-{step}" in marks
     cluster.stop_app("crash")
     kubectl("-n", operator, "set", "env", "deploy/ctx-operator", "CONTEXTSTORE_OPERATOR_CRASHES-")
     kubectl("-n", operator, "rollout", "status", "deploy/ctx-operator", "--timeout=110s")
