@@ -42,6 +42,9 @@ logger = logging.getLogger(__name__)
 CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
 PIECE_BYTES, SENT_PIECE_BYTES = 8 << 10, 256 << 10
+LOOP_ITERATIONS_PER_PIECE = 8
+"""How often the event loop runs other tasks between two fragments of a fast stream. A short request
+needs dozens of iterations, and must not wait for a fragment in each."""
 ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
 """The maximum number of bytes read from the model server: `ERROR_BYTES_MAX` of an error response,
 and `MODELS_BYTES_MAX` of its list of models."""
@@ -394,7 +397,8 @@ class Upstream:
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             if len(piece) == PIECE_BYTES:
                 async with self._backlog:
-                    await asyncio.sleep(0)
+                    for _ in range(LOOP_ITERATIONS_PER_PIECE):
+                        await asyncio.sleep(0)
             yield piece
 
     async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:
