@@ -76,6 +76,12 @@ class Answer:
         calls = [_call_message(call) for call in self.calls]
         return {**message, "tool_calls": calls} if calls else message
 
+    def text(self, name: str) -> str:
+        """Return one streamed text of the message, such as `content`, or "" if there is none.
+        Unlike `message`, this does not copy the other fields, which may be large."""
+        pieces = self._fields.get(name)
+        return "".join(pieces) if isinstance(pieces, _Pieces) else ""
+
     def _add_to_call(self, delta: Json) -> None:
         function, index = _object(delta.get("function")), delta.get("index")
         index = index if isinstance(index, int) else None

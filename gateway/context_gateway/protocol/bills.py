@@ -33,8 +33,7 @@ def bill_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: in
     estimate is needed if the caller disconnected early, or if the server reports no usage."""
     if answer.usage and any(read_usage(answer.usage)):
         return Bill(answer.usage, model, left_out_tokens, False)
-    message = answer.message()
-    texts = [text for name in _TEXTS if isinstance(text := message.get(name), str)]
+    texts = [answer.text(name) for name in _TEXTS]
     texts += [text for call in answer.calls for text in (call.name, *call.arguments)]
     output_tokens = estimated_tokens(sum(len(text.encode()) for text in texts))
     usage = {"prompt_tokens": window_tokens, "completion_tokens": output_tokens}
