@@ -150,3 +150,20 @@ def test_a_loaded_skill_stays_whole_in_a_message_with_many_steps() -> None:
     message["parts"][0]["type"] = "tool-load_skill"
     run = [user("Begin."), message, user("More."), *steps(15)]
     assert f"pdf: {words(500)}" in shown(chat_of(2_000, *run, strategy="auto", **EXCLUDED))
+
+
+def answer_in_steps(count: int, text: str) -> Json:
+    """An answer of the AI SDK, which has all of its steps in one message."""
+    ends = [*ui_steps(*[words(100)] * count)["parts"], {"type": "text", "text": text}]
+    parts = [part for end in ends for part in ({"type": "step-start"}, end)]
+    return {"role": "assistant", "id": "m", "parts": parts}
+
+
+@pytest.mark.parametrize("count", [0, 5])
+def test_a_quoted_rule_stays_while_an_answer_grows_to_fill_the_window(count: int) -> None:
+    earlier = user("Never push."), calls("a"), returns("a", words(700)), user("Fix the parser.")
+    chat = chat_of(1_000, *earlier, strategy="auto")
+    for tokens in range(600 - 110 * count, 1_100 - 110 * count, 20):
+        chat.say({**answer_in_steps(count, words(tokens)), "open": True})
+        assert "Never push." in shown(chat), tokens
+    assert "Never push." not in said(chat)

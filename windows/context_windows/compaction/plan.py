@@ -322,7 +322,7 @@ def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
-    # The list never causes a message to be truncated or rejected. It only lowers the target.
+    # The list lowers the target. It never causes a message to be rejected or a question to be cut.
     if listed:
         window.replace_items(without_lists(before))
     room = plan.room(window) + 1
@@ -486,7 +486,7 @@ def _shorten_steps(window: Window, plan: Plan, analysis: Analysis) -> bool:
     target by itself. If the window is still too large, the oldest steps are dropped whole.
     """
     unit = analysis.unit_of[len(window.items) - 1] if window.items else None
-    if window.tokens <= plan.budget or unit is None or unit.in_prefix or not unit.floor:
+    if _fits_with_quotes(window, plan) or unit is None or unit.in_prefix or not unit.floor:
         return False
     steps = find_steps(window.items, unit.positions, analysis.whole_calls)
     if steps is None:
@@ -496,13 +496,19 @@ def _shorten_steps(window: Window, plan: Plan, analysis: Analysis) -> bool:
     allowed = max(target - others, target // 2)
     if (cuts := steps.cut_last(window.items, allowed, analysis.whole_calls)).depths:
         window.replace_items(cuts.applied(window.items))
-        if not is_due(window, plan):
+        if _fits_with_quotes(window, plan) and not is_due(window, plan):
             return False
     with_reserve = steps.other_tokens(window.items) + target // RESERVE_DIVISOR
     tokens_max = min(max(allowed, with_reserve), plan.room(window) - others)
     if (cuts := steps.drop_oldest(window.items, tokens_max)).depths:
         window.replace_items(cuts.applied(window.items))
     return bool(cuts.depths)
+
+
+def _fits_with_quotes(window: Window, plan: Plan) -> bool:
+    """Whether a window that is being compacted is within its budget, together with the list that
+    quotes evicted user messages. Quotes that find no room are lost for good."""
+    return window.tokens + (plan.list_tokens if plan.strategy.is_auto else 0) <= plan.budget
 
 
 def _floor_tokens(analysis: Analysis) -> int:
@@ -518,7 +524,7 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
     # exceed the target. The last user message, and then the protected first messages, are truncated
     # too only if the floor does not fit otherwise, or if they would leave the others less than half
     # of the target. `_floor_attempts` lists the cases.
-    if window.tokens <= plan.budget:
+    if _fits_with_quotes(window, plan):
         return None
     room, target = plan.room(window), plan.target(window)
     floor = [unit for unit in analysis.units if unit.floor and not unit.in_prefix]
