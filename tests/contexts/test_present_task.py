@@ -163,7 +163,15 @@ def answer_in_steps(count: int, text: str) -> Json:
 def test_a_quoted_rule_stays_while_an_answer_grows_to_fill_the_window(count: int) -> None:
     earlier = user("Never push."), calls("a"), returns("a", words(700)), user("Fix the parser.")
     chat = chat_of(1_000, *earlier, strategy="auto")
-    for tokens in range(600 - 110 * count, 1_100 - 110 * count, 20):
+    for tokens in range(600 - 110 * count, 1_600 - 110 * count, 15):
         chat.say({**answer_in_steps(count, words(tokens)), "open": True})
         assert "Never push." in shown(chat), tokens
     assert "Never push." not in said(chat)
+
+
+def test_a_question_does_not_push_out_all_steps_of_the_answer_before_it() -> None:
+    answer = answer_in_steps(7, "Shall I commit?")
+    chat = chat_of(1_000, user("Fix the parser."), answer, says("user", 200), strategy="auto")
+    kept = [each["parts"] for each in checked(chat)["messages"] if each["seq"] == 2]
+    assert kept and 2 < len(kept[0]) < len(answer["parts"])
+    assert kept[0] == answer["parts"][-len(kept[0]) :]

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from context_windows.compaction.shortening import Shortening, shorten
+from context_windows.compaction.shortening import Shortening, find_steps, shorten
 from context_windows.compaction.steps import is_step, step_order
 from context_windows.window.items import SYSTEM_ROLES, Item, window_bytes
 from context_windows.window.ranges import Range, merged
@@ -135,7 +135,8 @@ class _Eviction:
                 # A step is never truncated, so it either stays above the goal or is evicted.
                 if leaves_too_little and self.body_tokens <= WHOLE_STEP_TRIGGER * goal.tokens_max:
                     return
-                self._evict(group, rest_tokens)
+                if not (leaves_too_little and self._keep_last_steps(group)):
+                    self._evict(group, rest_tokens)
             elif leaves_too_little or not self._groups:
                 self._thin(group, rest_tokens, meets_other_limits)
             else:
@@ -149,6 +150,18 @@ class _Eviction:
             return True
         is_kept_summary = goal.keeps_summaries and next_group[0].summary
         return is_kept_summary and self.body_tokens <= goal.tokens_max
+
+    def _keep_last_steps(self, group: list[Unit]) -> bool:
+        """If the group ends with a message of several steps, try to meet the goal by dropping only
+        its oldest steps. Returns whether that is enough."""
+        steps = find_steps(self._items, group[-1].positions, ())
+        if steps is None:
+            return False
+        others = self.body_tokens - self._items[steps.position].tokens
+        cuts = steps.drop_oldest(self._items, self._goal.tokens - others)
+        if others + cuts.tokens <= WHOLE_STEP_TRIGGER * self._goal.tokens_max:
+            self.cuts = cuts
+        return self.cuts is not None
 
     def _thin(self, group: list[Unit], rest_tokens: int, meets_other_limits: bool) -> None:
         """Try to keep some of a group, by splitting it into smaller groups or by truncating it.
