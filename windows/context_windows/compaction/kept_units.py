@@ -98,13 +98,14 @@ class KeptUnits:
         # A provider's summary replaces everything before it.
         start, _ = find_provider_summary(self.items) or (0, 0)
         requests = [turn for turn in turns if turn.request and turn.request.positions[0] >= start]
-        later: set[str] = set()
+        later, later_chars = set[str](), 0
         for turn in reversed(requests):
             assert turn.request is not None
             if not later:
                 self._keep([turn.request], TASK_SHARE)
-            elif len(turn.text) > max(SHORT_REQUEST_CHARS, sum(map(len, later))):
+            elif len(turn.text) > max(SHORT_REQUEST_CHARS, later_chars):
                 self._keep([turn.request, *self._last_step(turn)], TASK_SHARE)
+            later_chars += 0 if turn.text in later else len(turn.text)
             later.add(turn.text)
         first = requests[0].request if requests and self._has_bare_outputs(turns) else None
         if first and self.items[first.positions[0]].seq <= OPENING_MAX:
