@@ -54,6 +54,9 @@ medium in between. Each class has its own worker thread, so no request waits for
 one."""
 SLICE_S = 0.005
 """How many seconds long work may use its thread before it goes to the end of the thread's queue."""
+SECTION_BYTES = 16 << 10
+"""How much of a body `weigh` splits into values at once. Splitting holds the GIL, so doing it in
+one call would stall all other requests."""
 
 Result = TypeVar("Result")
 
@@ -393,17 +396,30 @@ def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
     With more than `values_max` values, the result may be a much rougher upper bound."""
     plain = bytes(json).replace(b"\\\\", b"__").replace(b'\\"', b"__").replace(b"\\u", b"\x80u")
     # Each value may have four quotes: two for its name, and two for its text.
-    pieces = plain.split(b'"', quotes_max := 4 * values_max + 4)
-    if len(pieces) > quotes_max:
+    if plain.count(b'"') >= 4 * values_max + 4:
         return Weight(len(json), VALUE_BYTES * len(json))
-    values = sum(map(b"".join(pieces[::2]).count, b"[{,"))
-    texts = pieces[1::2]
-    # In a Python string, one character beyond Latin-1 makes every character take two bytes, and one
-    # emoji makes them take four.
-    wide = [(len(text), _width(text)) for text in filterfalse(bytes.isascii, texts)]
-    longest = max([max(map(len, texts), default=0), *starmap(mul, wide)])
-    more = sum([length * (width - 1) for length, width in wide])
+    values = longest = more = 0
+    for section in _sections(plain):
+        pieces = section.split(b'"')
+        values += sum(map(b"".join(pieces[::2]).count, b"[{,"))
+        texts = pieces[1::2]
+        # In a Python string, one character beyond Latin-1 makes every character take two bytes, and
+        # one emoji makes them take four.
+        wide = [(len(text), _width(text)) for text in filterfalse(bytes.isascii, texts)]
+        longest = max([longest, *map(len, texts), *starmap(mul, wide)])
+        more += sum([length * (width - 1) for length, width in wide])
     return Weight(values, len(json) + more + longest + VALUE_BYTES * values)
+
+
+def _sections(plain: bytes) -> Iterator[bytes]:
+    """Divide JSON that has no escaped quotes into short sections, never inside a string."""
+    start = 0
+    while start < len(plain):
+        end = start + SECTION_BYTES
+        if plain.count(b'"', start, end) % 2:
+            end = plain.find(b'"', end) + 1 or len(plain)
+        yield plain[start:end]
+        start = end
 
 
 def _try_to_reserve(size_bytes: int) -> bool:

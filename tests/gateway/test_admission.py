@@ -293,6 +293,16 @@ async def test_too_many_bytes_values_or_wide_characters_get_413(
     assert refused.value.status == 413
 
 
+@pytest.mark.parametrize("section_bytes", [1, 2, 3, 7, 30])
+def test_the_weight_does_not_depend_on_where_a_body_is_divided(
+    section_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    body = json.dumps([user('\\", {[' * 9 + "🙂"), [1, 2, {}], "", "é" * 50]).encode()
+    whole = weigh(body), weigh(body[:-9])
+    monkeypatch.setattr("context_gateway.admission.SECTION_BYTES", section_bytes)
+    assert (weigh(body), weigh(body[:-9])) == whole
+
+
 def test_marks_in_a_text_are_no_values() -> None:
     assert weigh(json.dumps(['\\", {[' * 100 + "\\", "\\ud83d"]).encode()).values == 2
 
