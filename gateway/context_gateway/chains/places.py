@@ -167,14 +167,14 @@ async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) ->
     if not anchor or start < max(history.answer_ends, default=0):
         match = await find_match(tenant, "conv_", history, request.user)
         if match and match.earlier_messages > start:
-            return _after_match(match, place.digest)
+            return await _after_match(match, place.digest)
     if anchor:
         chain, stored, new = anchor
         place = _after(chain, stored, new, place.digest)
         if not stored.record.fingerprint or new != items[start:]:
             return place
-        return _carrying(place, history, stored.record.fingerprint, start, is_whole=False)
-    return _carrying(place, history, "", 0, is_whole=True)
+        return await _carrying(place, history, stored.record.fingerprint, start, is_whole=False)
+    return await _carrying(place, history, "", 0, is_whole=True)
 
 
 def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Place:
@@ -187,7 +187,7 @@ def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Plac
     )
 
 
-def _after_match(match: Match, digest: str) -> Place:
+async def _after_match(match: Match, digest: str) -> Place:
     """Return the position after the stored messages that match the start of a request's history."""
     history, origin = match.history, match.alignment.origin
     # Store the new question as this response's input, even if an earlier attempt has stored it.
@@ -206,16 +206,18 @@ def _after_match(match: Match, digest: str) -> Place:
         view=View(history.prompt, after_seq, parent_seq),
     )
     before = match.alignment.fingerprints[count - 1]
-    return _carrying(place, history, before, count, is_whole=not origin)
+    return await _carrying(place, history, before, count, is_whole=not origin)
 
 
-def _carrying(place: Place, history: History, before: str, start: int, *, is_whole: bool) -> Place:
+async def _carrying(
+    place: Place, history: History, before: str, start: int, *, is_whole: bool
+) -> Place:
     """Return a copy of `place` whose new items are those of `history` from index `start` on.
 
     Each item is tagged with a hash of the chat up to that item, so that later requests can find it.
     `before` is the hash of the chat before index `start`.
     """
-    items, last = history.with_fingerprints(before, start)
+    items, last = await in_thread_if_large(lambda: history.with_fingerprints(before, start))
     return replace(place, items=items, carried=Carried(history, last, is_whole))
 
 
@@ -252,7 +254,7 @@ async def resolved(tenant: Tenant, items: Sequence[Json], user: str | None) -> l
         if are_different(user, user_of(await Chain(tenant, name).metadata())):
             raise other_user("input")
     found = [await _resolved(tenant, item) for item in items if item["type"] != COMPACTION]
-    return envelopes_first(found)
+    return await in_thread_if_large(lambda: envelopes_first(found))
 
 
 async def find_conversation(tenant: Tenant, name: str, param: str | None = None) -> Chain:
