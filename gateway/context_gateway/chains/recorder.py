@@ -248,12 +248,15 @@ async def _append(
 ) -> tuple[int, bool]:
     """Append the messages of `batch` that are not stored yet. Returns the sequence number of the
     batch's last message, and whether this call stored it."""
+    path, query = f"{chain.path}/messages", {"format": format, "recall": "false"}
     while batch:
+        # The client's JSON encoder is so slow that a very large message would stall all requests.
+        body = msgspec.json.encode({"messages": batch, "parent": parent_seq})
         try:
-            appended = await chain.context.append(
-                batch, format=format, parent=parent_seq, recall=False, create=False
+            appended = await chain.tenant.store.request(
+                "POST", path, body, query=query, key=random_text(20)
             )
-            return appended.seq, True
+            return appended["seq"], True
         except Conflict as conflict:
             if conflict.code != "idempotency_conflict" or not conflict.details.get("ids"):
                 raise
