@@ -253,6 +253,8 @@ class Admission:
                 await self._reading.wait_until(partial(self._may_read, key_id, len(body), length))
                 self._reading.take(key_id, more)
             body += piece
+            if more:  # A compressed body may supply megabytes without waiting for the network.
+                await asyncio.sleep(0)
 
     def _may_read(self, key_id: str, read_bytes: int, length: int) -> bool:
         """Whether a partly read body may reserve more memory.

@@ -265,7 +265,7 @@ class ResponseHandler:
         """
         request, items = self._request, place.items
         if not request.names_stored:
-            items = envelopes_first(request.items)
+            items = await in_thread_if_large(lambda: envelopes_first(request.items))
         elif place.chain is not None:
             head_seq = place.parent_seq
             earlier = await place.chain.history(place.view, head_seq, ITEMS_MAX, is_visible=True)

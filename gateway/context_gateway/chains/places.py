@@ -100,7 +100,8 @@ async def find_place(
     """
     param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
-        return Place(None, 0, envelopes_first(request.items), random_text())
+        items = await in_thread_if_large(lambda: envelopes_first(request.items))
+        return Place(None, 0, items, random_text())
     if tenant is None:
         raise needs_store(param)
     if request.names_stored:
