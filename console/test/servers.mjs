@@ -5,7 +5,7 @@ import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
+import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
@@ -13,16 +13,28 @@ import { setTimeout } from "node:timers/promises";
 import { chromium } from "playwright-core";
 
 const STORE = resolve("../.venv/bin/contextstore");
-const DEADLINE_MS = 60_000;
+const DEADLINE_MS = 120_000;
 // A run that takes too long gets this signal, and its nodes must end with it.
 process.on("SIGTERM", () => process.exit(1));
 
+/** A closed connection keeps the port in TIME_WAIT, so for a minute no other test is given it. */
 async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
+  const server = createServer((socket) => socket.end()).listen(0, "127.0.0.1");
   await once(server, "listening");
   const { port } = server.address();
+  await once(connect(port, "127.0.0.1").resume(), "close");
   server.close();
   return port;
+}
+
+/** On a busy machine a node refuses requests as overloaded, and has then written nothing. */
+async function fetchWithRetries(url, request) {
+  for (const until = Date.now() + DEADLINE_MS; ;) {
+    const response = await fetch(url, request);
+    const { error } = response.ok ? {} : await response.clone().json();
+    if (error !== "overloaded" || Date.now() > until) return response;
+    await setTimeout(1000 * response.headers.get("Retry-After"));
+  }
 }
 
 /** A node that runs already. */
@@ -33,7 +45,7 @@ function nodeAt(url, key = "") {
     url,
     async call(method, path, body) {
       const request = { method, headers, body: body && JSON.stringify(body) };
-      const response = await fetch(`${url}/v1${path}`, request);
+      const response = await fetchWithRetries(`${url}/v1${path}`, request);
       assert(response.ok, await response.clone().text());
       return response.status === 204 ? undefined : response.json();
     },

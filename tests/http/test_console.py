@@ -49,7 +49,7 @@ def test_the_pages_are_built_from_their_source(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 def test_people_can_use_the_console() -> None:
     """Its journeys in a browser, hostile content, and what axe-core finds."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")

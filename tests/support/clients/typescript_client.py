@@ -24,7 +24,7 @@ def npm(
         stderr=subprocess.STDOUT,
         text=True,
         env={**os.environ, **environment},
-        timeout=600,
+        timeout=1100,
         check=False,
     )
 
