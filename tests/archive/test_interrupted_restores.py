@@ -46,6 +46,7 @@ def big(dsn: str, tmp_path: Path) -> tuple[str, dict[str, bytes]]:
 
 
 @pytest.mark.slow
+@pytest.mark.weekly
 def test_a_restore_that_is_killed_can_be_resumed(
     big: tuple[str, dict[str, bytes]], node: RunningNode
 ) -> None:
