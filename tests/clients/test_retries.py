@@ -2,6 +2,7 @@
 
 import logging
 import threading
+import weakref
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -66,6 +67,15 @@ def test_a_node_is_left_alone_for_as_long_as_it_asks() -> None:
 def test_after_an_overload_no_node_is_asked_before_the_pause_and_some_jitter() -> None:
     body = b'{"error":"overloaded","message":"Wait.","details":{}}'
     assert Played(3, Response(503, {"Retry-After": "4"}, body), OK).paused == [5.0]
+
+
+def test_a_handled_refusal_is_freed_without_a_garbage_collection() -> None:
+    """Its traceback holds the variables of all callers, which may be large."""
+    try:
+        Played(1, Response(404, {}, b'{"error":"not_found","message":"None.","details":{}}'))
+    except contextstore.NotFound as error:
+        refusal = weakref.ref(error)
+    assert refusal() is None
 
 
 def test_another_server_is_recognised() -> None:

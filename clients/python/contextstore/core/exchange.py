@@ -195,8 +195,10 @@ class Exchange:
             if isinstance(outcome, Response):
                 if outcome.status < 300:
                     return outcome
-                if not isinstance(refusal := _error(outcome), Unavailable):
-                    raise refusal
+                # In a variable, the error would form a reference cycle with its traceback, and
+                # keep the data of all callers alive until a garbage collection.
+                if not isinstance(_error(outcome), Unavailable):
+                    raise _error(outcome)
             try:
                 yield Pause(retries.after(None if node else given, outcome))
             except Unavailable as error:
