@@ -29,9 +29,11 @@ from itertools import filterfalse, starmap
 from operator import mul
 from traceback import clear_frames
 from typing import NamedTuple, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
+from context_gateway.pacing import Pacer
 from context_gateway.protocol.errors import ApiError
 
 BODY_BYTES_MAX = 64 << 20
@@ -150,6 +152,7 @@ class _Lease:
 
     pool: _WorkingPool
     key_id: str
+    pacer: Pacer
     taken_bytes: int = 0
     """The bytes reserved from the pool. Reset to 0 when the request ends."""
     used_bytes: int = 0
@@ -173,6 +176,8 @@ class Admission:
         self.weight_max = Weight(memory_bytes // 4096, 2 * self.body_bytes_max)
         self._reading = _Pool(memory_bytes // 14)
         self._working = _WorkingPool(memory_bytes * 3 // 11)
+        self._pacers = WeakValueDictionary[str, Pacer]()
+        """By API key id. See `wait_for_turn`."""
 
     @asynccontextmanager
     async def admitted(
@@ -190,13 +195,16 @@ class Admission:
         Raises `ApiError` if the body is too large or too slow, or if no memory becomes free in
         time.
         """
-        body, lease = bytearray(), _Lease(self._working, key_id)
+        pacer = self._pacers.setdefault(key_id, Pacer())
+        await pacer.wait_for_turn()
+        body, lease = bytearray(), _Lease(self._working, key_id, pacer)
         token = _lease.set(lease)
         try:
             length = self.body_bytes_max if length is None else length
             await self._admit(length, pieces, body, lease, is_decoded)
             yield body
         except (ApiError, asyncio.CancelledError) as error:
+            await pacer.wait_for_turn()
             # The frames are in a reference cycle, and may hold a lot of memory.
             clear_frames(error.__traceback__)
             raise
@@ -337,6 +345,16 @@ def hold_chunk(json: bytes | bytearray) -> None:
     inner = kept.count(b"{", 1) + kept.count(b"[")
     # Merging the chunks copies their contents.
     hold(ANSWER_COPIES * len(kept) + 3 * VALUE_BYTES * inner)
+
+
+async def wait_for_turn() -> None:
+    """Take turns with the other requests of the current API key. Does nothing outside a request.
+
+    Requests do so when they start, and before they clean up after a failure. Each of these takes
+    milliseconds, so dozens of callers who arrive or leave together would stall all other keys.
+    """
+    if lease := _lease.get():
+        await lease.pacer.wait_for_turn()
 
 
 def used_bytes() -> int:

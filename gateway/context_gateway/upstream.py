@@ -18,6 +18,7 @@ import msgspec
 from context_gateway import ollama
 from context_gateway.admission import ANSWER_COPIES, briefly, hold, hold_chunk, release_copies
 from context_gateway.metrics import Metrics
+from context_gateway.pacing import Pacer
 from context_gateway.protocol.answers import first_choice
 from context_gateway.protocol.chat_requests import max_tokens_of
 from context_gateway.protocol.errors import (
@@ -42,9 +43,6 @@ logger = logging.getLogger(__name__)
 CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
 PIECE_BYTES, SENT_PIECE_BYTES = 8 << 10, 256 << 10
-LOOP_ITERATIONS_PER_PIECE = 8
-"""How often the event loop runs other tasks between two fragments of a fast stream. A short request
-needs dozens of iterations, and must not wait for a fragment in each."""
 ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
 """The maximum number of bytes read from the model server: `ERROR_BYTES_MAX` of an error response,
 and `MODELS_BYTES_MAX` of its list of models."""
@@ -111,7 +109,7 @@ class Upstream:
         self._ollama_limits = ollama.OllamaLimits()
         self._listed_s = -CHECK_S
         """The monotonic time at which the list of models was last fetched."""
-        self._backlog = asyncio.Lock()
+        self._backlog = Pacer()
         self._responses = WeakSet[aiohttp.ClientResponse]()
         self._http = aiohttp.ClientSession(
             proxy=_find_proxy(self._url),
@@ -396,9 +394,7 @@ class Upstream:
         requests."""
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             if len(piece) == PIECE_BYTES:
-                async with self._backlog:
-                    for _ in range(LOOP_ITERATIONS_PER_PIECE):
-                        await asyncio.sleep(0)
+                await self._backlog.wait_for_turn()
             yield piece
 
     async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:

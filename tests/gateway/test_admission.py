@@ -6,6 +6,7 @@ import json
 import threading
 import tracemalloc
 import weakref
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AsyncExitStack, suppress
 from functools import wraps
@@ -58,6 +59,30 @@ async def test_garbage_is_collected_before_a_large_request_starts() -> None:
     del connection
     async with Admission(MEMORY_BYTES).admitted(KEY, len(LARGE), pieces(LARGE)):
         assert left() is None
+
+
+@pytest.mark.parametrize("burst", ["started", "ended"])
+@in_loop
+async def test_another_key_overtakes_callers_who_arrive_or_leave_together(burst: str) -> None:
+    gate, counts, all_started = Admission(8 * MEMORY_BYTES), Counter[str](), asyncio.Barrier(51)
+
+    async def call() -> None:
+        with suppress(asyncio.CancelledError):
+            async with gate.admitted(KEY, 2, pieces(b"{}")):
+                counts["started"] += 1
+                await all_started.wait()
+                await asyncio.Future()
+        counts["ended"] += 1
+
+    callers = [asyncio.create_task(call()) for _ in range(50)]
+    if burst == "ended":
+        await all_started.wait()
+        for caller in callers:
+            caller.cancel()
+
+    await asyncio.create_task(admit(gate, b"{}", key="other"))
+
+    assert counts[burst] <= 1
 
 
 @in_loop

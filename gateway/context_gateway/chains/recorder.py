@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_gateway.admission import in_thread_if_large, keep_memory_for, used_bytes
+from context_gateway.admission import in_thread_if_large, keep_memory_for, used_bytes, wait_for_turn
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.recognition import Match, find_match, remember_turns
 from context_gateway.chains.tenants import Tenant
@@ -161,6 +161,7 @@ class Recorder:
 
 
 async def _report(tenant: Tenant, bill: Bill) -> None:
+    await wait_for_turn()
     model = bill.model[:MODEL_CHARS_MAX]
     body = {"usage": bill.usage, "model": model, "left_out_tokens": bill.left_out_tokens}
     try:
