@@ -110,7 +110,8 @@ def test_the_commands_of_readme_give_a_ready_cluster(postgres: PostgresPod) -> N
     shell(commands)
 
     assert get("deployment", "chats-gateway", "default")["status"]["readyReplicas"] == 2
-    Cluster("default", "chats", IMAGE).wait_ready(5)
+    (chats := Cluster("default", "chats", IMAGE)).wait_ready(5)
+    assert chats.ask("PUT", "/contexts/new", {})[1]["token_budget"] == 32_000, "the policy applies"
     check_archive("chats", postgres, "contextstore")
     assert "chats" in kubectl("get", "configmap", "-l", "grafana_dashboard=1", "-o", "name")
     kubectl("delete", "contextpolicy/agents", "contextcluster/chats")
