@@ -35,6 +35,8 @@ async def test_invalid_policies_are_rejected(tmp_path: Path) -> None:
             400,
             422,
         )
+        named = await api.call("PUT", "/v1/contexts/c1", {"policy": "agents"})
+        assert named.status == 400 and '{"ref": "NAME"}' in named.json["message"]
         assert (await api.get("/v1/contexts/c1")).status == 404, "nothing was created"
 
 

@@ -85,6 +85,9 @@ def decode(data: bytes, decoder: "msgspec.json.Decoder[T]", depth_max: int) -> T
         if _LONG_INTEGER in data.translate(_DIGITS):
             check_integers(value)
     except msgspec.ValidationError as error:
+        if str(error).endswith("got `str` - at `$.policy`"):  # The clients accept a plain name.
+            text = 'policy must be {"ref": "NAME"} for a stored policy, or {"strategy": "NAME"}.'
+            raise InvalidRequest(text, field="policy") from None
         raise invalid_value(str(error)) from None
     except msgspec.DecodeError as error:
         raise _malformed(data, str(error)) from None
