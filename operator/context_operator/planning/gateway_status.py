@@ -21,6 +21,7 @@ def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, 
     if not state.upstream_problems:
         return None, "NoResponse", f"No pod of {_deployment(cluster)} reports its state."
     if problem := max(state.upstream_problems):
+        problem = problem.replace("URL of --upstream", "URL in spec.gateway.upstream")
         return False, "UpstreamFailing", f"{problem} Runbook: {RUNBOOK}#{GATEWAY_SECTION}"
     return True, "Working", "The gateway reaches the store and the model's server."
 
