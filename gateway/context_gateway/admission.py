@@ -56,6 +56,9 @@ medium in between. Each class has its own worker thread, so no request waits for
 one."""
 SLICE_S = 0.005
 """How many seconds long work may use its thread before it goes to the end of the thread's queue."""
+TURN_S, TURNS_S = 0.02, 1.0
+"""The most seconds that `wait_for_turn` takes: `TURN_S` for each request that is ahead, and
+`TURNS_S` in all."""
 SECTION_BYTES = 16 << 10
 """How much of a body `weigh` splits into values at once. Splitting holds the GIL, so doing it in
 one call would stall all other requests."""
@@ -195,7 +198,7 @@ class Admission:
         Raises `ApiError` if the body is too large or too slow, or if no memory becomes free in
         time.
         """
-        pacer = self._pacers.setdefault(key_id, Pacer())
+        pacer = self._pacers.setdefault(key_id, Pacer(TURN_S, TURNS_S))
         await pacer.wait_for_turn()
         body, lease = bytearray(), _Lease(self._working, key_id, pacer)
         token = _lease.set(lease)
@@ -350,8 +353,8 @@ def hold_chunk(json: bytes | bytearray) -> None:
 async def wait_for_turn() -> None:
     """Take turns with the other requests of the current API key. Does nothing outside a request.
 
-    Requests do so when they start, and before they clean up after a failure. Each of these takes
-    milliseconds, so dozens of callers who arrive or leave together would stall all other keys.
+    Requests do so before they start, report their usage, or free their data after a failure. Each
+    takes milliseconds, so dozens of callers who arrive or leave together would stall other keys.
     """
     if lease := _lease.get():
         await lease.pacer.wait_for_turn()

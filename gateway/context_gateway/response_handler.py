@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
-from context_gateway.admission import hold, in_thread_if_large, used_bytes, wait_for_turn
+from context_gateway.admission import hold, in_thread_if_large, used_bytes
 from context_gateway.chains import retries, writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
@@ -461,7 +461,6 @@ def _for_store(limits: ModelLimits) -> ModelLimits:
 async def _purge(chain: Chain) -> None:
     """Permanently delete a new chat whose first response failed, since no client can continue
     it."""
-    await wait_for_turn()
     with suppress(ContextStoreError, TimeoutError):  # If this fails, the chat expires later anyway.
         async with asyncio.timeout(PURGE_TIMEOUT_S):
             await chain.context.delete(purge=True)

@@ -17,7 +17,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from context_gateway import admission
+from context_gateway import admission, pacing
 from context_gateway.admission import Admission, briefly, hold, weigh
 from context_gateway.protocol.errors import ApiError
 from context_gateway.routes import calls
@@ -63,7 +63,10 @@ async def test_garbage_is_collected_before_a_large_request_starts() -> None:
 
 @pytest.mark.parametrize("burst", ["started", "ended"])
 @in_loop
-async def test_another_key_overtakes_callers_who_arrive_or_leave_together(burst: str) -> None:
+async def test_another_key_overtakes_callers_who_arrive_or_leave_together(
+    monkeypatch: pytest.MonkeyPatch, burst: str
+) -> None:
+    monkeypatch.setattr(pacing, "monotonic", lambda: 0.0)
     gate, counts, all_started = Admission(8 * MEMORY_BYTES), Counter[str](), asyncio.Barrier(51)
 
     async def call() -> None:
@@ -83,6 +86,21 @@ async def test_another_key_overtakes_callers_who_arrive_or_leave_together(burst:
     await asyncio.create_task(admit(gate, b"{}", key="other"))
 
     assert counts[burst] <= 1
+
+
+@pytest.mark.parametrize(("callers", "wait_s_max"), [(10, 0.7), (300, 1.5)])
+@in_loop
+async def test_a_burst_waits_briefly_even_if_the_event_loop_is_slow(
+    monkeypatch: pytest.MonkeyPatch, callers: int, wait_s_max: float
+) -> None:
+    gate, virtual_s = Admission(8 * MEMORY_BYTES), 0.0
+    monkeypatch.setattr(pacing, "monotonic", lambda: virtual_s)
+    burst = asyncio.gather(*[admit(gate, b"{}") for _ in range(callers)])
+    while not burst.done():
+        await asyncio.sleep(0)
+        virtual_s += 0.05
+    await burst
+    assert virtual_s < wait_s_max
 
 
 @in_loop
