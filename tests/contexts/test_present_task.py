@@ -175,3 +175,12 @@ def test_a_question_does_not_push_out_all_steps_of_the_answer_before_it() -> Non
     kept = [each["parts"] for each in checked(chat)["messages"] if each["seq"] == 2]
     assert kept and 2 < len(kept[0]) < len(answer["parts"])
     assert kept[0] == answer["parts"][-len(kept[0]) :]
+
+
+@pytest.mark.parametrize("count", [8, 14], ids=["for the next question", "for its own steps"])
+def test_a_users_reply_stays_when_an_answer_drops_its_oldest_steps(count: int) -> None:
+    answer = answer_in_steps(count, "Shall I commit?")
+    answer["parts"][1].update(type="tool-ask_user", output="Never push to main.")
+    chat = chat_of(1_000, user("Fix the parser."), answer, says("user", 160), strategy="auto")
+    window = str(checked(chat)["messages"])
+    assert "Never push to main." in window and "Shall I commit?" in window

@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from typing import NamedTuple
 
+from context_windows.compaction.user_requests import typed_texts
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX
 from context_windows.messages.media import GENERATED_IMAGE
 from context_windows.messages.parts import (
@@ -133,18 +134,16 @@ def find_steps(
     items: Sequence[Item], positions: Sequence[int], whole_calls: Container[str]
 ) -> Steps | None:
     """Return the steps of the last item at `positions`, or None if it has no step to drop. A step
-    with a tool call whose id is in `whole_calls` is never dropped."""
+    stays if it has a tool call whose id is in `whole_calls`, or a reply that the user wrote."""
     item = items[positions[-1]]
     if type(item) is not MessageItem or not item.has_links():
         return None
     if not any(info.type == STEP_START for info in item.parts):
         return None  # Its calls may be parallel, so the model may not have read their results.
     ids = Counter(info.call_id for at in positions for _, info in items[at].active_parts())
-    earlier = [
-        step
-        for step in _steps_before_last(item, ids)
-        if step and not any(item.parts[part].call_id in whole_calls for part in step)
-    ]
+    kept = {part for part, info in enumerate(item.parts) if info.call_id in whole_calls}
+    kept.update(typed.part for typed in typed_texts([item]) if typed.is_certain)
+    earlier = [step for step in _steps_before_last(item, ids) if step and kept.isdisjoint(step)]
     return Steps(positions[-1], earlier) if earlier else None
 
 
