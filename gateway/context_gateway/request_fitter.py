@@ -13,7 +13,7 @@ from context_gateway.checks import is_last_message_cut
 from context_gateway.fitting import Fitter
 from context_gateway.limits import RATIO_MIN, Compaction, ModelLimits
 from context_gateway.protocol.errors import Json, Overflow
-from context_gateway.protocol.histories import is_summary_request, is_system
+from context_gateway.protocol.histories import is_question, is_summary_request, is_system
 from context_windows import FittedWindow
 
 BUDGET_TOLERANCE = 0.05
@@ -95,7 +95,8 @@ class RequestFitter:
 
     def lacks_question(self, window: FittedWindow[Json]) -> bool:
         """Whether the history ends with a question that must be whole, but is not."""
-        return self._ends_with_question() and is_last_message_cut(window) and not self.is_summary
+        is_cut = self._ends_with_user() and is_last_message_cut(window)
+        return is_cut and is_question(self._history[-1]) and not self.is_summary
 
     async def _with_last_turns(
         self, limits: ModelLimits, window: FittedWindow[Json]
@@ -119,11 +120,11 @@ class RequestFitter:
                 return larger
         return window
 
-    def _ends_with_question(self) -> bool:
+    def _ends_with_user(self) -> bool:
         return bool(self._history) and self._history[-1].get("role") == "user"
 
     def _lacks_previous_answer(self, window: FittedWindow[Json]) -> bool:
-        if not self._ends_with_question():
+        if not self._ends_with_user():
             return False
         earlier = reversed(range(len(self._history)))
         index = next((at for at in earlier if self._history[at].get("role") == "assistant"), -1)

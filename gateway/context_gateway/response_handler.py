@@ -37,6 +37,7 @@ from context_gateway.fitting import BUDGET_MAX, ITEMS_MAX, budget_within, record
 from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.bills import Bill, bill_for
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
+from context_gateway.protocol.histories import is_question
 from context_gateway.protocol.ids import Group, new_chain, random_text
 from context_gateway.protocol.items import (
     CALLS,
@@ -323,7 +324,7 @@ class ResponseHandler:
 
     def _has_cut_question(self, window: AnyWindow) -> bool:
         items = self._request.items
-        return bool(items) and items[-1].get("role") == "user" and is_last_message_cut(window)
+        return bool(items) and is_last_message_cut(window) and is_question(items[-1])
 
     async def _prompt(self, window: AnyWindow) -> Prompt:
         request, limits = self._request, self._limits

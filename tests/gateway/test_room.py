@@ -224,6 +224,25 @@ def test_a_question_with_indented_json_is_not_cut(rig: Rig, front: str):
 
 
 @pytest.mark.parametrize("front", FRONTS)
+@pytest.mark.parametrize("mark", ["<returncode>0</returncode>\n", "[read_file] Result:"])
+def test_command_output_in_the_users_role_is_shortened_and_answered(
+    rig: Rig, front: str, mark: str
+):
+    def message(*texts: str) -> Json:
+        kind = "text" if front == "chat" else "input_text"
+        return {"role": "user", "content": [{"type": kind, "text": each} for each in texts]}
+
+    for words in (2_000, 9_000):
+        rig.serve(4_000)
+        output = "word " * words + "2 tests failed."
+        parts = [mark, output] if mark.endswith(":") else [mark + output]  # Cline sends two.
+        rig.ask(front, [*talk(5, 250), message(*parts)]).raise_for_status()
+        assert "2 tests failed." in str(rig.sent[-1]) and size(rig.sent) < 4_000
+    typed = message(f"{mark} ok", "Why? " * 9_000)
+    assert error_of(rig.ask(front, [*talk(1, 5), typed])) == TOO_LONG
+
+
+@pytest.mark.parametrize("front", FRONTS)
 def test_an_apps_own_request_for_a_summary_loses_its_middle(rig: Rig, front: str):
     rig.serve(4_000)
     system = {"role": "system", "content": "You are a context summarization assistant."}

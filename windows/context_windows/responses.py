@@ -8,6 +8,7 @@ exactly as `fit` does.
 from typing import Any
 
 from context_windows import formats
+from context_windows.compaction.user_requests import is_app_output
 from context_windows.errors import InvalidInputError
 from context_windows.formats.dialects.openai import arguments_value, foreign_fields
 from context_windows.formats.dialects.responses import parse_message
@@ -21,6 +22,7 @@ __all__ = [
     "checked_item",
     "foreign_fields",
     "has_envelope",
+    "is_app_output",
     "is_known_item",
     "qualified_name",
 ]

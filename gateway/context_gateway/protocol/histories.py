@@ -6,6 +6,7 @@ They accept both Chat Completions messages and Responses API items.
 from collections.abc import Sequence
 
 from context_gateway.protocol.errors import Json
+from context_windows.responses import is_app_output
 
 
 def is_system(message: Json) -> bool:
@@ -13,10 +14,19 @@ def is_system(message: Json) -> bool:
 
 
 def text_of(message: Json) -> str:
+    return "".join(_texts_of(message))
+
+
+def is_question(message: Json) -> bool:
+    """Whether a user wrote the message. Some agents send command output in the user's role too."""
+    return message.get("role") == "user" and not is_app_output(_texts_of(message))
+
+
+def _texts_of(message: Json) -> list[str]:
     content = message.get("content")
     if not isinstance(content, list) or message.get("type") == "reasoning":
-        return content if isinstance(content, str) else ""
-    return "".join([str(part.get("text") or "") for part in content if isinstance(part, dict)])
+        return [content] if isinstance(content, str) else []
+    return [str(part.get("text") or "") for part in content if isinstance(part, dict)]
 
 
 def is_summary_request(history: Sequence[Json], instructions: str | None, tools: object) -> bool:

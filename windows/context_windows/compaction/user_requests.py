@@ -171,6 +171,17 @@ def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
             yield from _typed_in(item, asking)
 
 
+def is_app_output(texts: Sequence[str]) -> bool:
+    """Whether a user message with these text parts comes entirely from an app, like the output of a
+    command. The default strategy may truncate such a message, as it does a tool's result."""
+    with_headers = [
+        before + text if _RESULT_HEADER.fullmatch(before) else text
+        for before, text in pairwise(["", *texts])
+    ]
+    is_marked = any(map(_FROM_APP.match, texts))
+    return is_marked and not any(_typed_as_text(text)[0].strip() for text in with_headers)
+
+
 def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
     """Whether the message may contain text that a user wrote. This check avoids decoding most
     tool results. `asking` contains the ids of the tool calls that ask the user a question."""
