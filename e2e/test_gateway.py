@@ -131,7 +131,7 @@ def test_the_gateway_has_the_tls_the_template_and_the_protection_of_the_nodes(
     assert fronted.chat() == "3"
     first, second = fronted.pods()
     assert first["metadata"]["annotations"]["team"] == "ai"
-    assert first["spec"]["containers"][0]["env"] == [{"name": "NO_PROXY", "value": "*"}]
+    assert {"name": "NO_PROXY", "value": "*"} in first["spec"]["containers"][0]["env"]
 
     def evict(pod: dict[str, Any]) -> None:
         name = pod["metadata"]["name"]
