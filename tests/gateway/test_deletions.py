@@ -1,13 +1,15 @@
 """After a deletion, no export, search or window of the store has the text."""
 
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from uuid import uuid4
 
 import pytest
 
+from context_gateway.chains.writes import BATCH_ITEMS
 from contextstore import Store
-from support.gateway.gateways import WEATHER, Gateway, context_of, error_of
+from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, user
 from support.gateway.model_server import Model, end, text
 from support.machine.waiting import wait_until
 
@@ -63,6 +65,24 @@ def test_a_refused_question_is_erased_at_once(
     model.plays.clear()
     gateway.ask(secret, instructions=secret, **place)
     assert [said for _, said in model.said()] == [secret, "One", "Re: One", secret]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("erased", [0, BATCH_ITEMS + 1])
+def test_the_retry_of_a_long_input_restores_an_item_that_was_erased(
+    gateway: Gateway, model: Model, store: Store, erased: int
+):
+    first, texts = gateway.ask("One"), [f"Item {number}" for number in range(BATCH_ITEMS + 3)]
+    items, chat = [*map(user, texts)], store.context(context_of(first))
+    start_seq = chat.page(limit=100).messages[-1]["seq"] + 1
+    model.plays.append((500, {"error": {"message": "Try again."}}))
+    assert gateway.post(items, previous_response_id=first["id"]).is_server_error
+    chat.erase_message(start_seq + erased)
+
+    gateway.ask(items, first)
+
+    stored = re.findall(r"Item \d+", str(chat.page(limit=1000).messages))
+    assert stored == texts
 
 
 @pytest.mark.slow

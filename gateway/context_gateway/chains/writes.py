@@ -304,12 +304,13 @@ async def _append_input(
     chain: Chain, place: Place, group: Group, batches: Sequence[list[Json]]
 ) -> int:
     """Append a request's input items, and return the sequence number of the last one."""
-    parent_seq, items = place.parent_seq, place.items
-    input_seq = await _append(chain, parent_seq, batches)
-    if items and await _lacks_some(chain, parent_seq, input_seq, len(items)):
-        # An identical request stored these ids, and some were erased since. Use new ids.
-        again = _batches(group._replace(digest=random_text()), items)
-        input_seq = await _append(chain, parent_seq, [*again])
+    input_seq = place.parent_seq
+    for batch in batches:  # Checking all at once would load a second copy of the whole input.
+        parent_seq, input_seq = input_seq, await _append(chain, input_seq, [batch])
+        if await _lacks_some(chain, parent_seq, input_seq, len(batch)):
+            # An identical request stored these ids, and some were erased since. Use new ids.
+            again = _batches(group._replace(digest=random_text()), place.items)
+            return await _append(chain, place.parent_seq, [*again])
     return input_seq
 
 
