@@ -181,6 +181,7 @@ class Admission:
         self._working = _WorkingPool(memory_bytes * 3 // 11)
         self._pacers = WeakValueDictionary[str, Pacer]()
         """By API key id. See `wait_for_turn`."""
+        self._freeing = asyncio.Lock()
 
     @asynccontextmanager
     async def admitted(
@@ -208,8 +209,7 @@ class Admission:
             yield body
         except (ApiError, asyncio.CancelledError) as error:
             await pacer.wait_for_turn()
-            # The frames are in a reference cycle, and may hold a lot of memory.
-            clear_frames(error.__traceback__)
+            await self._free_frames(error, lease)
             raise
         finally:
             taken_bytes, lease.taken_bytes = lease.taken_bytes, 0
@@ -221,6 +221,20 @@ class Admission:
             _lease.reset(token)
             with suppress(BufferError):  # A worker thread is still reading the body.
                 body.clear()
+
+    async def _free_frames(self, error: BaseException, lease: _Lease) -> None:
+        """Free the data of a failed request, which its traceback keeps in a reference cycle.
+
+        For a large request this can block the event loop for a tenth of a second. So the loop gets
+        as much time for other requests before the next large one is freed.
+        """
+        if lease.decoded_bytes <= LARGE_BYTES:
+            clear_frames(error.__traceback__)
+            return
+        await self._freeing.acquire()
+        began_s = time.monotonic()
+        clear_frames(error.__traceback__)
+        asyncio.get_running_loop().call_later(time.monotonic() - began_s, self._freeing.release)
 
     async def _admit(
         self,

@@ -10,7 +10,9 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AsyncExitStack, suppress
 from functools import wraps
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -86,6 +88,29 @@ async def test_another_key_overtakes_callers_who_arrive_or_leave_together(
     await asyncio.create_task(admit(gate, b"{}", key="other"))
 
     assert counts[burst] <= 1
+
+
+@in_loop
+async def test_small_requests_go_on_between_the_ends_of_large_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    freeing_takes_an_hour = SimpleNamespace(monotonic=count(step=3600).__next__)
+    monkeypatch.setattr(admission, "time", freeing_takes_an_hour)
+    gate, all_started = Admission(16 * MEMORY_BYTES), asyncio.Barrier(4)
+
+    async def call(body: bytes) -> None:
+        async with gate.admitted(KEY, len(body), pieces(body)):
+            await all_started.wait()
+            await asyncio.Future()
+
+    callers = [asyncio.create_task(call(body)) for body in (2 * LARGE, 2 * LARGE, b"{}")]
+    await all_started.wait()
+    for caller in callers:
+        caller.cancel()
+        await admit(gate, b"{}")
+    await asyncio.wait(callers[-1:], timeout=60)
+
+    assert [caller.done() for caller in callers] == [True, False, True]
 
 
 @pytest.mark.parametrize(("callers", "wait_s_max"), [(10, 0.7), (300, 1.5)])
