@@ -174,12 +174,14 @@ def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
 def is_app_output(texts: Sequence[str]) -> bool:
     """Whether a user message with these text parts comes entirely from an app, like the output of a
     command. The default strategy may truncate such a message, as it does a tool's result."""
-    with_headers = [
-        before + text if _RESULT_HEADER.fullmatch(before) else text
-        for before, text in pairwise(["", *texts])
-    ]
+    with_headers = [_with_header(before, text) for before, text in pairwise(["", *texts])]
     is_marked = any(map(_FROM_APP.match, texts))
     return is_marked and not any(_typed_as_text(text)[0].strip() for text in with_headers)
+
+
+def _with_header(previous: str, text: str) -> str:
+    """Join a text part to the previous one if that is the header of a tool's result."""
+    return previous + text if _RESULT_HEADER.fullmatch(previous) else text
 
 
 def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
@@ -193,12 +195,12 @@ def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
 
 
 def _typed_in(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:
-    header = ""
+    previous = ""
     for position, part in enumerate(msgspec.json.decode(item.original)["parts"]):
         info, text, is_certain = item.parts[position], "", True
         if info.kind == TEXT and item.role == "user":
-            text, is_certain = _typed_as_text(header + part["text"])
-            header = part["text"] if _RESULT_HEADER.fullmatch(part["text"]) else ""
+            text, is_certain = _typed_as_text(_with_header(previous, part["text"]))
+            previous = part["text"]
         elif info.kind in (RESULT, CALL_AND_RESULT):
             output = _text_in(stored_output(part))
             if info.call_id in asking:
