@@ -38,10 +38,10 @@ class Machine:
     def shell(self, script: str, *, online: bool = False) -> str:
         """Run a script as root, and return its output. Raises AssertionError if it fails.
 
-        An `online` script uses the host's network to download packages. The units that it starts
+        An `online` script keeps the caller's network to download packages. The units that it starts
         still use the machine's network."""
-        network = f"--net=/proc/{os.getppid() if online else self.pid}/ns/net"
-        enter = ("nsenter", f"--target={self.pid}", *NAMESPACES, network)
+        network = () if online else ("--net",)
+        enter = ("nsenter", f"--target={self.pid}", *NAMESPACES, *network)
         shell = ("env", f"--chdir={self.folder}", "bash", "-euc", script)
         done = subprocess.run(
             [*_in_cgroup(self.cgroup / "init.scope"), *enter, *shell],
