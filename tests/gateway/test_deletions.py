@@ -67,6 +67,20 @@ def test_a_refused_question_is_erased_at_once(
     assert [said for _, said in model.said()] == [secret, "One", "Re: One", secret]
 
 
+def test_retries_after_a_refusal_leave_no_copy(
+    gateway: Gateway, model: Model, store: Store, secret: str
+):
+    first = gateway.ask("One")
+    for status in (400, 500, 500):
+        model.plays.extend([(status, REFUSAL[1])] * 2)
+        assert gateway.post(secret, previous_response_id=first["id"]).is_error
+        model.plays.clear()
+
+    gateway.http.delete(f"/responses/{gateway.ask(secret, first)['id']}").raise_for_status()
+
+    assert secret not in str([*store.context(context_of(first)).history(branch="all")])
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("erased", [0, BATCH_ITEMS + 1])
 def test_the_retry_of_a_long_input_restores_an_item_that_was_erased(

@@ -7,7 +7,7 @@ they are sent with every request for a window.
 
 import asyncio
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -301,17 +301,29 @@ async def _input_batches(
 
 
 async def _append_input(
-    chain: Chain, place: Place, group: Group, batches: Sequence[list[Json]]
+    chain: Chain, place: Place, group: Group, batches: Iterable[list[Json]]
 ) -> int:
     """Append a request's input items, and return the sequence number of the last one."""
-    input_seq = place.parent_seq
+    for _ in range(ATTEMPTS):
+        if (input_seq := await _append_unless_erased(chain, place.parent_seq, batches)) is not None:
+            return input_seq
+        # The new ids follow from the old ones, so that a retry finds them too.
+        group = group._replace(digest=chain.tenant.hasher.short(group.digest.encode()))
+        batches = _batches(group, place.items)
+    unique = group._replace(digest=random_text())
+    return await _append(chain, place.parent_seq, _batches(unique, place.items))
+
+
+async def _append_unless_erased(
+    chain: Chain, head_seq: int, batches: Iterable[list[Json]]
+) -> int | None:
+    """Like `_append`, but return None if an identical request has stored these items, and some were
+    erased since."""
     for batch in batches:  # Checking all at once would load a second copy of the whole input.
-        parent_seq, input_seq = input_seq, await _append(chain, input_seq, [batch])
-        if await _lacks_some(chain, parent_seq, input_seq, len(batch)):
-            # An identical request stored these ids, and some were erased since. Use new ids.
-            again = _batches(group._replace(digest=random_text()), place.items)
-            return await _append(chain, place.parent_seq, [*again])
-    return input_seq
+        parent_seq, head_seq = head_seq, await _append(chain, head_seq, [batch])
+        if await _lacks_some(chain, parent_seq, head_seq, len(batch)):
+            return None
+    return head_seq
 
 
 async def _check_parent(chain: Chain, assumed: Known | None) -> None:
@@ -346,7 +358,7 @@ async def _step(
     return window if window.appended and window.appended.version == window.version else None
 
 
-async def _append(chain: Chain, parent_seq: int, batches: Sequence[list[Json]]) -> int:
+async def _append(chain: Chain, parent_seq: int, batches: Iterable[list[Json]]) -> int:
     for batch in batches:
         appended = await chain.context.append(batch, format=FORMAT, parent=parent_seq, create=False)
         parent_seq = appended.seq
