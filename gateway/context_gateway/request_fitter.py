@@ -13,7 +13,12 @@ from context_gateway.checks import is_last_message_cut
 from context_gateway.fitting import Fitter
 from context_gateway.limits import RATIO_MIN, Compaction, ModelLimits
 from context_gateway.protocol.errors import Json, Overflow
-from context_gateway.protocol.histories import is_question, is_summary_request, is_system
+from context_gateway.protocol.histories import (
+    ends_with_question,
+    ends_with_user,
+    is_summary_request,
+    is_system,
+)
 from context_windows import FittedWindow
 
 BUDGET_TOLERANCE = 0.05
@@ -80,7 +85,7 @@ class RequestFitter:
                 limits, count = await _recounted(limits, whole, count), None
             if whole.used_tokens <= (limits.budget or 0) and not _removed(whole):
                 return limits, whole
-        if count and (window.over_budget or self.lacks_question(window)):
+        if count and (window.over_budget or self._cuts_user(window)):
             least = [*self._system, *self._history[len(self._system) :][-1:]]
             smallest = await self._fitter.fit(least, self._named, **self._given)
             limits = await _recounted(limits, smallest, count)
@@ -95,14 +100,13 @@ class RequestFitter:
 
     def lacks_question(self, window: FittedWindow[Json]) -> bool:
         """Whether the history ends with a question that must be whole, but is not."""
-        is_cut = self._ends_with_user() and is_last_message_cut(window)
-        return is_cut and is_question(self._history[-1]) and not self.is_summary
+        return self._cuts_user(window) and ends_with_question(self._history)
 
     async def _with_last_turns(
         self, limits: ModelLimits, window: FittedWindow[Json]
     ) -> FittedWindow[Json]:
-        """Return `window`, or a larger one at the answer's expense if that restores the question or
-        the previous turn."""
+        """Return `window`, or a larger one at the answer's expense if that restores the last user
+        message or the previous turn."""
         short = int(limits.reserve * SHORT_ANSWER_SHARE)
         if self.lacks_question(window):
             # A whole question matters more than the policy's budget.
@@ -114,17 +118,21 @@ class RequestFitter:
             larger = await self._fit(limits, limits.budget_leaving(short))
             if not is_last_message_cut(larger):
                 return larger
-        elif self._lacks_previous_answer(window):
+        elif self._losses(window):
             larger = await self._window(limits, limits.budget_leaving(short))
-            if not (self._lacks_previous_answer(larger) or self.lacks_question(larger)):
+            if self._losses(larger) < self._losses(window):
                 return larger
         return window
 
-    def _ends_with_user(self) -> bool:
-        return bool(self._history) and self._history[-1].get("role") == "user"
+    def _losses(self, window: FittedWindow[Json]) -> int:
+        return self._cuts_user(window) + self._lacks_previous_answer(window)
+
+    def _cuts_user(self, window: FittedWindow[Json]) -> bool:
+        """Whether the history ends with a question or with command output, and that is cut."""
+        return ends_with_user(self._history) and is_last_message_cut(window) and not self.is_summary
 
     def _lacks_previous_answer(self, window: FittedWindow[Json]) -> bool:
-        if not self._ends_with_user():
+        if not ends_with_user(self._history):
             return False
         earlier = reversed(range(len(self._history)))
         index = next((at for at in earlier if self._history[at].get("role") == "assistant"), -1)

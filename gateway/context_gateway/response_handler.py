@@ -37,7 +37,7 @@ from context_gateway.fitting import BUDGET_MAX, ITEMS_MAX, budget_within, record
 from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.bills import Bill, bill_for
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
-from context_gateway.protocol.histories import is_question
+from context_gateway.protocol.histories import ends_with_question, ends_with_user
 from context_gateway.protocol.ids import Group, new_chain, random_text
 from context_gateway.protocol.items import (
     CALLS,
@@ -312,7 +312,7 @@ class ResponseHandler:
         request, limits = self._request, self._limits
         if request.truncation == "disabled" or limits.limit is None:
             return None
-        if is_cramped(stored) or self._has_cut_question(stored):
+        if is_cramped(stored) or (ends_with_user(request.items) and is_last_message_cut(stored)):
             return await self._fitted(place, self._count)
         may_be_whole = not (request.names_stored or limits.compaction or limits.may_cut)
         if may_be_whole and stored.body["rewritten_version"] and self._named is None:
@@ -323,8 +323,8 @@ class ResponseHandler:
         return None
 
     def _has_cut_question(self, window: AnyWindow) -> bool:
-        items = self._request.items
-        return bool(items) and is_last_message_cut(window) and is_question(items[-1])
+        items, is_continued = self._request.items, self._request.names_stored
+        return ends_with_question(items, is_continued=is_continued) and is_last_message_cut(window)
 
     async def _prompt(self, window: AnyWindow) -> Prompt:
         request, limits = self._request, self._limits

@@ -240,6 +240,15 @@ def test_command_output_in_the_users_role_is_shortened_and_answered(
         assert "2 tests failed." in str(rig.sent[-1]) and size(rig.sent) < 4_000
     typed = message(f"{mark} ok", "Why? " * 9_000)
     assert error_of(rig.ask(front, [*talk(1, 5), typed])) == TOO_LONG
+    assert error_of(rig.ask(front, [message(*parts)])) == TOO_LONG, "no command has run yet"
+
+
+@pytest.mark.parametrize("front", FRONTS)
+def test_the_room_for_the_answer_gives_way_to_command_output(rig: Rig, front: str):
+    rig.serve(8_000)
+    output = user("<returncode>0</returncode>\n" + "word " * 6_500)
+    rig.ask(front, [*talk(1, 5), output]).raise_for_status()
+    assert rig.sent[-1] == output
 
 
 @pytest.mark.parametrize("front", FRONTS)

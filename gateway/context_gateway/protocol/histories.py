@@ -17,9 +17,15 @@ def text_of(message: Json) -> str:
     return "".join(_texts_of(message))
 
 
-def is_question(message: Json) -> bool:
-    """Whether a user wrote the message. Some agents send command output in the user's role too."""
-    return message.get("role") == "user" and not is_app_output(_texts_of(message))
+def ends_with_user(history: Sequence[Json]) -> bool:
+    return bool(history) and history[-1].get("role") == "user"
+
+
+def ends_with_question(history: Sequence[Json], *, is_continued: bool = False) -> bool:
+    """Whether a person wrote the last message. Some agents send command output in the user's role
+    too, once the model has answered. `is_continued` says that stored turns precede `history`."""
+    has_answer = is_continued or any(each.get("role") == "assistant" for each in history)
+    return ends_with_user(history) and not (has_answer and is_app_output(_texts_of(history[-1])))
 
 
 def _texts_of(message: Json) -> list[str]:
