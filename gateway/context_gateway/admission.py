@@ -252,7 +252,7 @@ class Admission:
             lease.used_bytes = len(body)
             weight = Weight(0, len(body))
             if is_decoded:
-                weight = await in_thread_if_large(lambda: weigh(body, self.weight_max.values))
+                weight = await in_thread_if_large(partial(self._weigh, body))
             if any(own > most for own, most in zip(weight, self.weight_max, strict=True)):
                 raise self._too_large()
             # Reserve memory for the decoded body, an equally large window, and the window's JSON.
@@ -266,6 +266,11 @@ class Admission:
         if needed > self._working.release_bytes:
             # The last release may have come before the connections of earlier callers were closed.
             await in_thread(_release_memory)
+
+    def _weigh(self, body: bytearray) -> Weight:
+        if len(body) > LARGE_BYTES:
+            _trim_heap()  # Weighing makes copies, on top of what this thread's last job has freed.
+        return weigh(body, self.weight_max.values)
 
     async def _read(
         self, key_id: str, length: int, pieces: AsyncIterable[bytes], body: bytearray
@@ -514,6 +519,10 @@ def _release_memory() -> None:
     # An exception's traceback keeps its request in a reference cycle, and Python triggers
     # collections by object count, not by bytes.
     gc.collect()
+    _trim_heap()
+
+
+def _trim_heap() -> None:
     # glibc keeps the memory that small objects freed, and maps additional memory for large ones.
     if hasattr(_libc, "malloc_trim"):
         _libc.malloc_trim(0)

@@ -13,6 +13,7 @@ from functools import wraps
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -88,6 +89,17 @@ async def test_another_key_overtakes_callers_who_arrive_or_leave_together(
     await asyncio.create_task(admit(gate, b"{}", key="other"))
 
     assert counts[burst] <= 1
+
+
+@in_loop
+async def test_freed_memory_is_returned_before_a_large_body_is_copied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    calls = Mock(**{"weigh.side_effect": weigh})
+    monkeypatch.setattr(admission, "_libc", calls)
+    monkeypatch.setattr(admission, "weigh", calls.weigh)
+    await admit(Admission(16 * MEMORY_BYTES), 3 * LARGE)
+    assert [name for name, _, _ in calls.mock_calls][-2:] == ["malloc_trim", "weigh"]
 
 
 @in_loop
