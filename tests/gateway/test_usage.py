@@ -105,12 +105,15 @@ def test_streams_that_ask_for_no_usage_are_counted_exactly(
     assert counted()[1] == sum(each["prompt_tokens"] for each in model.usages[first:])
 
 
-def test_the_metrics_count_a_miss_for_a_new_chat_and_a_hit_for_its_next_turn(gateway: Gateway):
+def test_the_metrics_count_a_miss_for_a_new_chat_and_a_hit_for_its_next_turn(
+    gateway: Gateway, store: Store
+):
     def lookups() -> list[float]:
         page = httpx.get(gateway.url.replace("/v1", "/metrics"), trust_env=False).text
         found = re.findall(r'(?m)^\w+cache_lookups_total{outcome="(?:hit|miss)"} (\S+)', page)
         return [*map(float, found)]
 
+    counted = added(store)
     (hits, misses), messages = lookups(), [user("Is this chat in the cache?"), user("And now?")]
     tools = [{"type": "function", "function": {"name": "act", "parameters": {"type": "object"}}}]
     gateway.chat(messages[:1], model="gpt-4o", tools=tools).raise_for_status()
@@ -118,6 +121,8 @@ def test_the_metrics_count_a_miss_for_a_new_chat_and_a_hit_for_its_next_turn(gat
     misses = lookups()[1]
     gateway.chat(messages, model="gpt-4o", tools=tools).raise_for_status()
     assert lookups()[0] > hits and lookups()[1] == misses
+    # Usage is reported after the response, so the next test would count a late report.
+    wait_until(lambda: counted()[0] == 2, "the reports", every_s=0.02)
 
 
 @pytest.mark.parametrize("leaves", [True, False], ids=["caller leaves", "server is silent"])
