@@ -8,9 +8,11 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice, pairwise
 from random import Random
 from typing import Any
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -29,7 +31,7 @@ from context_windows import (
 )
 from context_windows.api import request_writer, windows
 from context_windows.compaction.history_replay import Replay
-from context_windows.formats import FORMATS
+from context_windows.formats import FORMATS, Writer
 
 Json = dict[str, Any]
 
@@ -133,6 +135,28 @@ def test_a_cache_never_changes_a_result(format: str, policy: str) -> None:
                 cache.windows.clear()
         warm, cold = (fit(history, cache=one, warn=False, **settings) for one in (cache, Cache(0)))
         assert everything(warm) == everything(cold)
+
+
+@pytest.mark.parametrize("format", FORMATS)
+def test_rendering_in_batches_never_changes_a_result(
+    format: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    messages, model = untidy_chat(Random(format)), "claude-opus-4-7"
+    settings: Json = {"model": model, "format": format, "tools": TOOLS, "cache": Cache(0)}
+    for history, budget in (messages, 1_500), (messages, 30_000), (chat(20)[:-2], 2_000):
+        results = set()
+        for size in 1, 7, len(history):
+            write = partial(request_writer.write_request, batch_items=size)
+            monkeypatch.setattr(windows, "write_request", write)
+            results.add(everything(fit(history, budget=budget, warn=False, **settings)))
+        assert len(results) == 1
+
+
+def test_a_long_window_is_rendered_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    messages, write = chat(300), create_autospec(Writer.write, side_effect=Writer.write)
+    monkeypatch.setattr(Writer, "write", write)
+    assert fit(messages, model=MODEL, budget=200_000, cache=Cache(0)).messages == messages
+    assert max(len(call.args[1]) for call in write.call_args_list) < len(messages) / 2
 
 
 def test_another_process_makes_the_same_window() -> None:

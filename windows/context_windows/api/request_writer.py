@@ -13,6 +13,10 @@ from context_windows.preparation.tool_hints import with_hints
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item
 
+BATCH_ITEMS = 500
+"""How many messages are rendered at once. While it is rendered, a message takes about 2 kB of
+memory besides its text, and decoding a batch holds the GIL."""
+
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
 _decode_written = msgspec.json.Decoder(formats.Written).decode
@@ -30,7 +34,7 @@ class Finalized(NamedTuple):
     items: tuple[Item, ...] = ()
     """The window's messages that this prefix covers."""
     written: tuple[bytes, ...] = ()
-    """The rendered prefix as JSON chunks, one for each call that extended it."""
+    """The rendered prefix as JSON chunks, one for each batch that extended it."""
 
     @property
     def size_bytes(self) -> int:
@@ -39,7 +43,7 @@ class Finalized(NamedTuple):
 
 
 def write_request(
-    window: Checkpoint, settings: Settings, known: Finalized | None
+    window: Checkpoint, settings: Settings, known: Finalized | None, batch_items: int = BATCH_ITEMS
 ) -> tuple[formats.ProviderWindow, Finalized]:
     """Render a window as a request, and return it with the prefix that the next call can reuse.
 
@@ -48,20 +52,18 @@ def write_request(
     origin = settings.request_key(), window.rewrites
     if known is None or known.origin != origin or window.items[: len(known.items)] != known.items:
         known = Finalized(origin, _begin(settings, window.rewrites))
-    new = with_hints(window.items[len(known.items) :], settings.preamble.tools)
-    step = known.writer.write(_decode(b"[%b]" % b",".join([item.body for item in new])))
-    if step is None:  # The new messages change the finalized prefix, so start over.
-        return write_request(window, settings, None)
-    finalized = known.written
-    if step.finalized != formats.Written():
-        finalized += (_encode(step.finalized),)
-    items = window.items[: len(known.items) + step.finalized_messages]
-    joined = _joined([*finalized, _encode(step.rest)])
-    body = {**joined.fields, step.writer.list_name: joined.elements}
-    request = formats.ProviderWindow(
-        body, joined.omitted, step.waits_for, step.waiting_calls, step.ends_with
-    )
-    return request, Finalized(origin, step.writer, items, finalized)
+    items, end = window.items, len(known.items)
+    while True:
+        # Messages that were not finalized are rendered again. If they are many, the batch doubles.
+        end += max(batch_items, end - len(known.items))
+        if (batch := _write_batch(known, items[len(known.items) : end], settings)) is None:
+            # The messages change the finalized prefix, so start over with a single batch.
+            return write_request(window, settings, None, len(items))
+        known, rest, request = batch
+        if end >= len(items):
+            joined = _joined([*known.written, rest])
+            body = {**joined.fields, known.writer.list_name: joined.elements}
+            return request._replace(body=body, omitted=joined.omitted), known
 
 
 def preamble_fields(settings: Settings) -> dict[str, Any]:
@@ -82,6 +84,25 @@ def _begin(settings: Settings, rewrites: tuple[Rewrite, ...]) -> formats.Writer:
         cache_marks=settings.cache_marks,
         **preamble_fields(settings),
     )
+
+
+def _write_batch(
+    known: Finalized, items: tuple[Item, ...], settings: Settings
+) -> tuple[Finalized, bytes, formats.ProviderWindow] | None:
+    """Render the messages that follow `known`, or return None if they would change it.
+
+    Returns the longer prefix, the JSON of the rest, and the request without `body` and `omitted`.
+    """
+    hinted = with_hints(items, settings.preamble.tools)
+    step = known.writer.write(_decode(b"[%b]" % b",".join([item.body for item in hinted])))
+    if step is None:
+        return None
+    written = known.written
+    if step.finalized != formats.Written():
+        written += (_encode(step.finalized),)
+    covered = known.items + items[: step.finalized_messages]
+    request = formats.ProviderWindow({}, [], step.waits_for, step.waiting_calls, step.ends_with)
+    return Finalized(known.origin, step.writer, covered, written), _encode(step.rest), request
 
 
 def _joined(pieces: list[bytes]) -> formats.Written:
