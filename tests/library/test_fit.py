@@ -159,6 +159,12 @@ def test_a_long_window_is_rendered_in_batches(monkeypatch: pytest.MonkeyPatch) -
     assert max(len(call.args[1]) for call in write.call_args_list) < len(messages) / 2
 
 
+def test_a_message_that_is_shortened_when_it_arrives_counts_as_left_out() -> None:
+    messages = [{"role": "user", "content": "word " * 5_000}, *chat(1)[-1:], HELLO]
+    window = fit(messages, model=MODEL, budget=2_000)
+    assert window.used_tokens + window.left_out_tokens == count(messages, model=MODEL)
+
+
 def test_another_process_makes_the_same_window() -> None:
     script = (
         "import json, sys; from context_windows import fit\n"

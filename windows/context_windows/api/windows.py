@@ -127,7 +127,7 @@ def fitted_window(
         format=cast(Format, settings.format),
         last_seq=len(history),
         used_tokens=window.tokens + settings.reserved_tokens,
-        left_out_tokens=max(0, end.tokens - window.tokens) if window.rewrites else 0,
+        left_out_tokens=0 if end.is_whole else max(0, end.tokens - window.tokens),
         token_budget=settings.budget,
         needs_compaction=needs_compaction(window, plan),
         omitted=sorted(changes, key=lambda each: each["seq"] or 0),
