@@ -37,7 +37,8 @@ async def running_services(settings: Settings) -> AsyncIterator[Services]:
         metrics, fitter, tenants, store_check = Metrics(), Fitter(settings), None, None
         metrics.registry.register(CacheCollector(fitter.cache))
         if settings.url:
-            tenants = Tenants(settings.url, settings.store_tls, Hasher(settings.secret))
+            hasher, cache_bytes = Hasher(settings.secret), settings.memory_bytes // 32
+            tenants = Tenants(settings.url, settings.store_tls, hasher, cache_bytes)
             stack.push_async_callback(tenants.close)
             store_check = StoreCheck(settings.url, settings.store_tls, metrics)
             stack.push_async_callback(_end, asyncio.create_task(store_check.keep_checking()))

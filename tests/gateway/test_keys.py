@@ -95,7 +95,9 @@ def test_a_recent_check_counts_while_the_store_is_unavailable(
     )
 
     async def check(node: RunningNode) -> None:
-        known = Tenants(node.url, ssl.create_default_context(), Hasher(b"secret"), lambda: now_s[0])
+        known = Tenants(
+            node.url, ssl.create_default_context(), Hasher(b"secret"), 0, lambda: now_s[0]
+        )
         tenant = await known.check(key)
         with pytest.raises(AccessDenied):
             await known.check("wrong", needs_store=False)
@@ -118,13 +120,9 @@ def test_a_recent_check_counts_while_the_store_is_unavailable(
         asyncio.run(check(node))
 
 
-def test_the_windows_of_all_keys_have_one_bound(
-    node: RunningNode, keys: dict[str, str], monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.setattr(tenants, "WINDOW_CACHE_BYTES", 15_000)
-
+def test_the_windows_of_all_keys_have_one_bound(node: RunningNode, keys: dict[str, str]):
     async def cached_bytes() -> int:
-        known = Tenants(node.url, ssl.create_default_context(), Hasher(b"secret"))
+        known = Tenants(node.url, ssl.create_default_context(), Hasher(b"secret"), 15_000)
         caches = set()
         for name in ("acme", "other"):
             store, said = (await known.check(keys[name])).store, f"{name} " * 2_000

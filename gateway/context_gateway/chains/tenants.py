@@ -21,8 +21,6 @@ from contextstore import AccessDenied, AsyncStore, RateLimited, Unavailable, Win
 TENANTS_MAX, CHAINS_MAX = 256, 10_000
 """The sizes of two caches: the store clients of at most `TENANTS_MAX` API keys, and the last
 response ids of at most `CHAINS_MAX` chats."""
-WINDOW_CACHE_BYTES = 16 << 20
-"""The size in bytes of the cache for windows fetched from the store. All API keys share it."""
 CHECK_S, VERIFIED_S = 1.0, 3600.0
 """Two limits in seconds that keep Chat Completions working while the store is down.
 
@@ -141,13 +139,14 @@ class _CountedResponse(aiohttp.ClientResponse):
 
 class Tenants:
     """Verifies API keys with the store, and caches a store client (in a `Tenant`) for each key. All
-    clients share one HTTP session, which `close` closes."""
+    clients share one cache of windows, and one HTTP session, which `close` closes."""
 
     def __init__(
         self,
         store_url: str,
         store_tls: ssl.SSLContext,
         hasher: Hasher,
+        window_cache_bytes: int,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._store_url, self._hasher = store_url, hasher
@@ -159,7 +158,7 @@ class Tenants:
             cookie_jar=aiohttp.DummyCookieJar(),
             response_class=_CountedResponse,
         )
-        self._windows = WindowCache(WINDOW_CACHE_BYTES)
+        self._windows = WindowCache(window_cache_bytes)
         self._shared = Shared()
         self._verified: dict[str, _Verified] = {}
 
