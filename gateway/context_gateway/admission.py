@@ -39,6 +39,8 @@ from context_gateway.protocol.errors import ApiError
 BODY_BYTES_MAX = 64 << 20
 WAIT_S = 120.0
 """How many seconds a request may wait for memory before it fails with status 503."""
+LONG_WAIT_S = 10.0
+"""How many seconds a request waits for memory before background work gives way to it."""
 READ_S, READ_PAUSE_S = 60.0, 15.0
 """Two timeouts in seconds for receiving a request body: `READ_S` for the whole body, and
 `READ_PAUSE_S` for any pause within it."""
@@ -84,6 +86,14 @@ class Weight(NamedTuple):
     itself, plus a temporary copy of its longest string."""
 
 
+class _Waiter(NamedTuple):
+    """A request that has waited for memory since a monotonic time."""
+
+    key_id: str
+    has_room: Callable[[], bool]
+    since_s: float
+
+
 class _Pool:
     """A memory budget in bytes that the requests of all API keys share."""
 
@@ -91,18 +101,23 @@ class _Pool:
         self.size_bytes = self.free_bytes = size_bytes
         self.held = Counter[str]()
         """The bytes currently reserved, by API key id."""
-        self._waiting: dict[asyncio.Event, Callable[[], bool]] = {}
-        """The waiting requests in order of arrival: each one's wake-up event and its condition."""
+        self._waiting: dict[asyncio.Event, _Waiter] = {}
+        """The waiting requests in order of arrival, by their wake-up events."""
 
     def available_to(self, key_id: str) -> int:
         """Return the bytes that are free or already reserved by this API key."""
         return self.free_bytes + self.held[key_id]
 
-    async def wait_until(self, has_room: Callable[[], bool]) -> None:
+    def longest_wait_s(self, key_id: str) -> float:
+        """Return how long this API key's oldest waiting request has waited, or 0."""
+        own = (each for each in self._waiting.values() if each.key_id == key_id)
+        return next((time.monotonic() - each.since_s for each in own), 0.0)
+
+    async def wait_until(self, key_id: str, has_room: Callable[[], bool]) -> None:
         """Wait until `has_room()` is true. Raises `ApiError` after `WAIT_S` seconds."""
         if has_room():
             return
-        self._waiting[changed := asyncio.Event()] = has_room
+        self._waiting[changed := asyncio.Event()] = _Waiter(key_id, has_room, time.monotonic())
         try:
             async with asyncio.timeout(WAIT_S):
                 while not has_room():
@@ -121,8 +136,8 @@ class _Pool:
         self.take(key_id, -size_bytes)
         if not self.held[key_id]:
             del self.held[key_id]
-        for changed, has_room in self._waiting.items() if size_bytes else ():
-            if has_room():
+        for changed, waiter in self._waiting.items() if size_bytes else ():
+            if waiter.has_room():
                 changed.set()
 
 
@@ -257,7 +272,7 @@ class Admission:
                 raise self._too_large()
             # Reserve memory for the decoded body, an equally large window, and the window's JSON.
             needed = REQUEST_BYTES + 2 * weight.size_bytes + len(body)
-            await self._working.wait_until(lambda: self._working.admits(key_id, needed))
+            await self._working.wait_until(key_id, lambda: self._working.admits(key_id, needed))
             self._working.take(key_id, needed)
             lease.taken_bytes = needed
             lease.used_bytes = lease.decoded_bytes = weight.size_bytes
@@ -280,7 +295,8 @@ class Admission:
             if len(body) + len(piece) > length:
                 raise self._too_large()
             if more := _counted(len(body) + len(piece)) - _counted(len(body)):
-                await self._reading.wait_until(partial(self._may_read, key_id, len(body), length))
+                may_read = partial(self._may_read, key_id, len(body), length)
+                await self._reading.wait_until(key_id, may_read)
                 self._reading.take(key_id, more)
             body += piece
             if more:  # A compressed body may supply megabytes without waiting for the network.
@@ -355,6 +371,12 @@ def keep_memory_for(recording: asyncio.Task[None]) -> None:
     its chat to the store, has also ended."""
     if lease := _lease.get():
         lease.recording = recording
+
+
+def is_memory_wanted() -> bool:
+    """Whether a request of the current API key has waited for memory for over `LONG_WAIT_S`."""
+    lease = _lease.get()
+    return lease is not None and lease.pool.longest_wait_s(lease.key_id) > LONG_WAIT_S
 
 
 def hold_chunk(json: bytes | bytearray) -> None:

@@ -42,7 +42,7 @@ async def running_services(settings: Settings) -> AsyncIterator[Services]:
             stack.push_async_callback(tenants.close)
             store_check = StoreCheck(settings.url, settings.store_tls, metrics)
             stack.push_async_callback(_end, asyncio.create_task(store_check.keep_checking()))
-        recorder = Recorder(metrics, settings.memory_bytes // 8)
+        recorder = Recorder(metrics, settings.memory_bytes // 7)
         stack.push_async_callback(recorder.close)
         upstream = Upstream(settings, metrics)
         stack.push_async_callback(upstream.close)

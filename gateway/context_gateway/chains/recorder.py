@@ -12,14 +12,21 @@ so that the store counts each model call exactly once.
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_gateway.admission import in_thread_if_large, keep_memory_for, used_bytes, wait_for_turn
+from context_gateway.admission import (
+    REQUEST_BYTES,
+    in_thread_if_large,
+    is_memory_wanted,
+    keep_memory_for,
+    used_bytes,
+    wait_for_turn,
+)
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.recognition import Match, find_match, remember_turns
 from context_gateway.chains.tenants import Tenant
@@ -89,7 +96,7 @@ class Recorder:
 
     def record(self, tenant: Tenant, chat: Chat) -> None:
         """Start saving the current request's chat to the store in the background."""
-        key_id, size_bytes = tenant.key.id, used_bytes()
+        key_id, size_bytes = tenant.key.id, REQUEST_BYTES + used_bytes()
         if self._held[key_id] and self._held[key_id] + size_bytes > self._bytes_max:
             self.report(tenant, chat.bill)
             return self._fail("too many recordings are waiting for the store")
@@ -139,7 +146,7 @@ class Recorder:
         try:
             for each in earlier:
                 await each.wait()
-            async with self._writers.setdefault(tenant.key.id, asyncio.Semaphore(WRITERS_MAX)):
+            async with self._writing(tenant.key.id):
                 match, start = await _find(tenant, asked, user_of(chat.names))
                 answered = answered.since(start) if start else answered
                 chain, is_whole, is_billed = await _store(tenant, chat, match, answered)
@@ -154,6 +161,17 @@ class Recorder:
                     del self._running[name]
         if not is_billed:
             self.report(tenant, chat.bill)
+
+    @asynccontextmanager
+    async def _writing(self, key_id: str) -> AsyncIterator[None]:
+        """Wait for a turn to write to the store. Raises `ApiError` if the queue of recordings holds
+        up the key's requests, because an answer matters more than its copy."""
+        writers = self._writers.setdefault(key_id, asyncio.Semaphore(WRITERS_MAX))
+        is_queued = writers.locked()
+        async with writers:
+            if is_queued and is_memory_wanted():
+                raise ApiError(503, "overloaded", "the store is slow, and requests need the memory")
+            yield
 
     def _fail(self, reason: str) -> None:
         self._metrics.recordings.labels("failed").inc()
