@@ -48,6 +48,9 @@ READ_S, READ_PAUSE_S = 60.0, 15.0
 VALUE_BYTES, REQUEST_BYTES = 100, 50_000
 """Two estimates of memory overhead in bytes: `VALUE_BYTES` for each decoded JSON value, on top of
 its text, and `REQUEST_BYTES` for each request, on top of its body."""
+WORKING_VALUE_BYTES = 550
+"""The least memory that is reserved for each JSON value of a request. Its messages exist in several
+forms, which share their texts. We measured this for a stored response with very short messages."""
 ANSWER_COPIES = 8
 """The bytes of memory reserved for each byte of a model's output. The factor is high because the
 final events of a Responses API stream repeat the whole text several times."""
@@ -271,7 +274,8 @@ class Admission:
             if any(own > most for own, most in zip(weight, self.weight_max, strict=True)):
                 raise self._too_large()
             # Reserve memory for the decoded body, an equally large window, and the window's JSON.
-            needed = REQUEST_BYTES + 2 * weight.size_bytes + len(body)
+            copies_bytes = 2 * weight.size_bytes + len(body)
+            needed = REQUEST_BYTES + max(copies_bytes, WORKING_VALUE_BYTES * weight.values)
             await self._working.wait_until(key_id, lambda: self._working.admits(key_id, needed))
             self._working.take(key_id, needed)
             lease.taken_bytes = needed

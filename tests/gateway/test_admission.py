@@ -64,6 +64,19 @@ async def test_garbage_is_collected_before_a_large_request_starts() -> None:
         assert left() is None
 
 
+@in_loop
+async def test_requests_with_the_most_values_run_one_at_a_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "WAIT_S", 0)
+    gate = Admission(MEMORY_BYTES)
+    body = json.dumps([user("Hi")] * (gate.weight_max.values // 3)).encode()
+    async with gate.admitted(KEY, len(body), pieces(body)):
+        await admit(gate, b"{}")
+        with pytest.raises(ApiError, match="too many large requests"):
+            await admit(gate, body)
+
+
 @pytest.mark.parametrize("burst", ["started", "ended"])
 @in_loop
 async def test_another_key_overtakes_callers_who_arrive_or_leave_together(
