@@ -57,13 +57,14 @@ def test_recordings_of_short_chats_leave_memory_for_requests(
     assert "too many recordings are waiting" in caplog.text
 
 
+@pytest.mark.parametrize("chats", [1, 80])
 def test_queued_recordings_give_way_to_a_large_request(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    chats: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def run() -> None:
         slow = SlowStore()
         for number in range(80):
-            await slow.chat(str(number))
+            await slow.chat(str(number % chats))
         large = asyncio.create_task(slow.chat("x" * 1_000_000))
         await waits.wait()
         slow.timeouts.release()

@@ -144,9 +144,7 @@ class Recorder:
         self._running |= dict.fromkeys(own, ended)
         is_billed = False
         try:
-            for each in earlier:
-                await each.wait()
-            async with self._writing(tenant.key.id):
+            async with self._writing(tenant.key.id, earlier):
                 match, start = await _find(tenant, asked, user_of(chat.names))
                 answered = answered.since(start) if start else answered
                 chain, is_whole, is_billed = await _store(tenant, chat, match, answered)
@@ -163,11 +161,15 @@ class Recorder:
             self.report(tenant, chat.bill)
 
     @asynccontextmanager
-    async def _writing(self, key_id: str) -> AsyncIterator[None]:
-        """Wait for a turn to write to the store. Raises `ApiError` if the queue of recordings holds
-        up the key's requests, because an answer matters more than its copy."""
+    async def _writing(self, key_id: str, earlier: list[asyncio.Event]) -> AsyncIterator[None]:
+        """Wait for the chat's `earlier` recordings, and for a turn to write to the store.
+
+        Raises `ApiError` if the queue holds up the key's requests, which matter more than a copy.
+        """
+        for each in earlier:
+            await each.wait()
         writers = self._writers.setdefault(key_id, asyncio.Semaphore(WRITERS_MAX))
-        is_queued = writers.locked()
+        is_queued = bool(earlier) or writers.locked()
         async with writers:
             if is_queued and is_memory_wanted():
                 raise ApiError(503, "overloaded", "the store is slow, and requests need the memory")
