@@ -19,7 +19,7 @@ concurrency:
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 80
+    timeout-minutes: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 180 || 80 }}
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}

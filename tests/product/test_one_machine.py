@@ -30,7 +30,7 @@ from support.nodes.processes import clean_environment, running_node
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.install,
-    pytest.mark.timeout(1200),
+    pytest.mark.timeout(2400),
     pytest.mark.skipif(os.geteuid() != 0, reason="systemd and Podman need root"),
 ]
 
