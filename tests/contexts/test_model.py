@@ -108,12 +108,12 @@ class ModelComparison(RuleBasedStateMachine):
         self.metadata: dict[str, int] = {}
         self.revision = 1
         self.is_active = True
-        self.has_policy = False
         self.forms = 0
 
     @initialize()
     def create(self) -> None:
-        assert self.shard.put() == Put(True, 0, 1)
+        """The model describes `last_n` and `manual`, but not the default policy."""
+        assert self.shard.put(strategy="last_n", config=b"{}") == Put(True, 0, 1)
 
     @rule(seed=seeds)
     def append(self, seed: int) -> None:
@@ -315,9 +315,8 @@ class ModelComparison(RuleBasedStateMachine):
             trigger_ratio=None if trigger is None else float(trigger),
             target_ratio=None if target is None else float(target),
         )
-        # The first policy of a context is the built-in one, which no PUT can name.
-        self.revision += before != after or not self.has_policy
-        self.has_policy = self.is_active = True
+        self.revision += before != after
+        self.is_active = True
         assert result == Put(False, self.model.version, self.revision)
         self._check_growth()
 
@@ -474,3 +473,14 @@ TestModelComparison.settings = settings(
     stateful_step_count=50,
     suppress_health_check=list(HealthCheck),
 )
+
+
+def test_they_agree_when_a_context_outgrows_its_first_budget() -> None:
+    """Few generated runs append this much before they change the configuration."""
+    comparison = ModelComparison()
+    comparison.create()
+    for seed in range(0, 200, 4):
+        comparison.append_more(seed)
+
+    assert sum(message.tokens for message in comparison.model.history) > comparison.model.budget
+    comparison.they_agree()
