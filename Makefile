@@ -59,7 +59,7 @@ TESTERS ?= $(shell echo $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )))
 TESTS = -m pytest -m "not slow" --in-memory -n $(TESTERS) --dist loadfile $(ARGS)
 TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 
-test: $(VENV)/.tests ## Run the tests, in three to five minutes (ARGS="tests/contexts -k pins")
+test: $(VENV)/.tests ## Run the tests, in three to six minutes (ARGS="tests/contexts -k pins")
 	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
 e2e: setup ## Test the operator on a local Kubernetes (hours; with more cores ARGS="-n 3 --dist loadfile" uses three; ARGS="-m core" runs only the part of CI)
