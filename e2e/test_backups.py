@@ -14,7 +14,16 @@ import pytest
 import yaml
 
 from drivers.environments import ROOT, Environment
-from drivers.kubernetes_cli import Failed, apply, condition, get, kubectl, run, until
+from drivers.kubernetes_cli import (
+    Failed,
+    apply,
+    condition,
+    exec_with_long_output,
+    get,
+    kubectl,
+    run,
+    until,
+)
 from drivers.minio_pod import MinioPod
 from drivers.store_cluster import Cluster
 
@@ -63,8 +72,10 @@ def contents(cluster: Cluster, *words: str, paths: list[str] | None = None) -> A
     """Run a command of `drivers/contents.py`."""
     secret = get("secret", f"{cluster.name}-cluster", cluster.namespace)
     key = base64.b64decode(secret["data"]["operator-key"]).decode()
-    pod = ("-n", cluster.namespace, "exec", "-i", cluster.pod(0), "-c", "node", "--")
-    printed = kubectl(*pod, "python3", "-c", CONTENTS, key, *words, stdin=json.dumps(paths))
+    command = ("python3", "-c", CONTENTS, key, *words)
+    printed = exec_with_long_output(
+        cluster.namespace, cluster.pod(0), *command, stdin_line=json.dumps(paths)
+    )
     return json.loads(printed or "null")
 
 

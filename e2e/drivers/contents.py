@@ -112,5 +112,5 @@ if COMMAND == "fill":
 elif COMMAND == "photo":
     add_photo()
 else:
-    wanted = paths() if COMMAND == "read" else json.load(sys.stdin)
+    wanted = paths() if COMMAND == "read" else json.loads(input())
     print(json.dumps({path: read(path) for path in wanted}))

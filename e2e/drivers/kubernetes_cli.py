@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import threading
 import time
 from collections.abc import Callable
 from typing import Any
@@ -43,6 +44,35 @@ def run(*command: str, stdin: str | None = None, timeout_s: float = 120.0) -> st
 
 def kubectl(*arguments: str, stdin: str | None = None, timeout_s: float = 120.0) -> str:
     return run("kubectl", *arguments, stdin=stdin, timeout_s=timeout_s)
+
+
+def exec_with_long_output(namespace: str, pod: str, *command: str, stdin_line: str = "") -> str:
+    """All lines that a command prints in the first container of a pod. Raises `Failed`.
+
+    `kubectl exec` can lose the output that is in transit when the command ends, and still succeed
+    (kubernetes/kubernetes#124571). So the pod waits until its last line has been read here.
+    """
+    marker = "END OF OUTPUT"
+    script = f'"$@" && echo {marker} && cat >/dev/null'
+    words = ["kubectl", "-n", namespace, "exec", "-qi", pod, "--", "sh", "-c", script, "sh"]
+    with subprocess.Popen(
+        [*words, *command], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        assert process.stdin and process.stdout
+        deadline = threading.Timer(120 * TIMEOUT_FACTOR, process.kill)
+        deadline.start()
+        try:
+            print(stdin_line, file=process.stdin, flush=True)
+            lines: list[str] = []
+            for line in process.stdout:
+                if line == f"{marker}\n":
+                    return "".join(lines)
+                lines.append(line)
+        finally:
+            process.stdin.close()
+            process.wait()
+            deadline.cancel()
+    raise Failed(f"{command[0]} in {pod}: incomplete output, exit status {process.returncode}")
 
 
 def apply(*objects: dict[str, Any], namespace: str) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from drivers import validator
-from drivers.kubernetes_cli import apply, condition, get, kubectl, until
+from drivers.kubernetes_cli import apply, condition, exec_with_long_output, get, kubectl, until
 from drivers.watches import PodWatch
 
 LOAD = Path(__file__).resolve().parent / "load.py"
@@ -283,7 +283,7 @@ class Cluster:
 
         until("the app has read everything back", is_over)
         verdict = validator.validate(
-            kubectl("-n", self.namespace, "exec", run_name, "--", "cat", "/tmp/history")
+            exec_with_long_output(self.namespace, run_name, "cat", "/tmp/history")
         )
         kubectl("-n", self.namespace, "delete", "pod", run_name, "--wait=false")
         print(f"{run_name}: {verdict}")
