@@ -1,6 +1,7 @@
 """Commands on a node's own machine need neither a URL nor an API key: the cluster secret is enough.
 So does the kubectl plugin."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -21,6 +22,7 @@ case "$*" in
   *"get pods"*demo,*|*"get pods"*demo\\ *) printf 'False demo-0\\nTrue demo-1\\n' ;;
   *"get pods"*) ;;
   *"get contextcluster"*) echo "NAME  READY"; echo "down  0/3" ;;
+  *exec*cut-short*) echo "The first line" ;;
   *exec*) while [ "$1" != -- ]; do shift; done; shift; exec "$@" ;;
 esac
 """
@@ -126,9 +128,13 @@ def test_the_kubectl_plugin_runs_commands_in_a_ready_pod(
         )
 
     done = plugin("status", "-n", "prod", "demo", "--json")
-    assert done.returncode == 0 and '"shards_healthy": 2' in done.stdout, done.stderr
+    assert done.returncode == 0, done.stderr
     calls = (tmp_path / "calls").read_text()
-    assert "kubectl --namespace prod exec demo-1 --container node -- contextstore" in calls
+    assert "kubectl --namespace prod exec --stdin demo-1 --container node -- " in calls
+    assert json.loads(done.stdout)["shards_healthy"] == 2
+    assert plugin("list", "demo", "--unknown").returncode == 2
+    cut = plugin("show", "demo", "cut-short")
+    assert cut.returncode == 1 and "the output is incomplete" in cut.stderr
     assert plugin("list", "demo").returncode == 0
     down = plugin("status", "down")
     assert down.returncode == 1 and "down  0/3" in down.stderr and "No pod of down" in down.stderr
