@@ -3,6 +3,7 @@
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,38 @@ from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import COMMAND, RunningNode, clean_environment, running_node
 
-RESTORE = ("archive", "restore", "--quiet")
+RESTORE = ("archive", "restore", "--quiet", "--concurrency", "2")
+DEADLINE_S = 120
+
+
+@contextmanager
+def restoring(node: RunningNode, dsn: str, *options: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Start a restore, and kill it at the end of the block."""
+    with subprocess.Popen(
+        [*COMMAND, *RESTORE, "--url", node.url, *options],
+        env=clean_environment(CONTEXTSTORE_ARCHIVE_POSTGRES=dsn),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def wait_for_progress(node: RunningNode, restore: subprocess.Popen[bytes]) -> None:
+    """Wait until the node has more messages than now, or the restore has ended."""
+
+    def messages() -> int:
+        return sum(one["last_seq"] for one in ask(node, "/contexts?status=any")["contexts"])
+
+    before = messages()
+    wait_until(
+        lambda: restore.poll() is not None or messages() > before,
+        "the restore to do something",
+        DEADLINE_S,
+        every_s=0.02,
+    )
 
 
 @pytest.fixture
@@ -52,29 +84,12 @@ def test_a_restore_that_is_killed_can_be_resumed(
 ) -> None:
     dsn, before = big
     kills = 0
-    for _ in range(40):
-        words = [*COMMAND, *RESTORE, "--url", node.url, "--concurrency", "2", "--resume"]
-        process = subprocess.Popen(
-            words,
-            env=clean_environment(CONTEXTSTORE_ARCHIVE_POSTGRES=dsn),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        )
-        sent = sum(len(history(node, name)) for name in context_ids(node))
-
-        def has_moved(sent: int = sent, process: "subprocess.Popen[bytes]" = process) -> bool:
-            return (
-                process.poll() is not None
-                or sum(len(history(node, name)) for name in context_ids(node)) > sent
-            )
-
-        wait_until(has_moved, "the restore to do something")
-        if process.poll() is not None:
-            output = process.communicate()[0]
-            assert process.returncode == 0, output
-            break
-        process.kill()
-        process.communicate()
+    while True:
+        with restoring(node, dsn, "--resume") as process:
+            wait_for_progress(node, process)
+            if process.poll() is not None:
+                assert process.returncode == 0, process.communicate()[0]
+                break
         kills += 1
     assert kills >= 2
     assert {name: history(node, name) for name in context_ids(node)} == before
@@ -86,18 +101,11 @@ def test_a_restore_waits_for_a_node_that_is_killed(
 ) -> None:
     dsn, before = big
     words = (*QUICK, "--port", str(free_port()))
-    with running_node(tmp_path / "new", *words) as first:
-        url = first.url
-        process = subprocess.Popen(
-            [*COMMAND, *RESTORE, "--url", url, "--concurrency", "2"],
-            env=clean_environment(CONTEXTSTORE_ARCHIVE_POSTGRES=dsn),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        )
-        wait_until(lambda: context_ids(first) != [], "the restore to do something")
+    with running_node(tmp_path / "new", *words) as first, restoring(first, dsn) as process:
+        wait_for_progress(first, process)
         first.send(signal.SIGKILL)
         first.wait_end()
-    with running_node(tmp_path / "new", *words) as second:
-        output = process.communicate(timeout=120)[0]
-        assert process.returncode == 0, output
-        assert {name: history(second, name) for name in context_ids(second)} == before
+        with running_node(tmp_path / "new", *words) as second:
+            output = process.communicate(timeout=DEADLINE_S)[0]
+            assert process.returncode == 0, output
+            assert {name: history(second, name) for name in context_ids(second)} == before
