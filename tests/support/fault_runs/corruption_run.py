@@ -6,6 +6,7 @@ itself. A single node must respond correctly or say that its data is corrupt.
 
 import asyncio
 import random
+import re
 import shutil
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -138,6 +139,15 @@ def databases(node: NodeLife, pattern: str = "**/*.db") -> set[Path]:
     return set(node.options.data_dir.glob(pattern))
 
 
+def shows(message: dict[str, Any], text: str) -> bool:
+    """Whether a window's message has this text, apart from what it says that it omits."""
+    (shown,) = message_texts([message])
+    if not message.get("shortened"):
+        return shown == text
+    head, omitted, tail = re.split(r"\n\[\.\.\. (\d+) characters .* omitted \.\.\.\]\n", shown)
+    return text.startswith(head) and text[len(head) + int(omitted) :] == tail
+
+
 class _SnapshotDisk(DiskAccess):
     """Damages a snapshot after the next `countdown` calls that write or read one."""
 
@@ -218,7 +228,8 @@ class _ClusterRun:
                     m for m in msgspec.json.decode(window.body or b"")["messages"] if m["seq"]
                 ]
                 assert messages[-1]["seq"] == len(texts)
-                assert message_texts(messages) == [texts[each["seq"] - 1] for each in messages]
+                for each in messages:
+                    assert shows(each, texts[each["seq"] - 1]), each
         except ApiError as error:
             assert isinstance(error, Unavailable), error
             return False
