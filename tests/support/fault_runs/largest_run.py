@@ -4,7 +4,8 @@ once, while another key sends small requests.
 A stall is the CPU time that a node spends while such a small request waits: on its event loop, or
 in its other threads while the loop is blocked, as by the interpreter's lock. So other programs on
 the machine do not lengthen it. For the same reason the election timeout is long: a node that keeps
-the bound on stalls cannot cause an election with the usual one either.
+the bound on stalls cannot cause an election with the usual one either. The request timeout is long
+too, because the largest batches take seconds of CPU time, and many times that on a busy machine.
 """
 
 import asyncio
@@ -103,6 +104,7 @@ class LargestRun(ClusterRun):
         for machine in self.machines:
             machine.environment["CONTEXTSTORE_API_KEYS"] = f"{KEY}=read+write+admin,{OTHER_KEY}"
             machine.settings += ["--election-ticks", "100", "--slow-disk-s", "0"]
+            machine.settings += ["--request-timeout-s", "300"]
             log_bytes = options.maintenance.shard_log_bytes_max
             machine.settings += [f"--constant=maintenance.shard_log_bytes_max={log_bytes}"]
 
