@@ -132,7 +132,9 @@ def test_the_kubectl_plugin_runs_commands_in_a_ready_pod(
     calls = (tmp_path / "calls").read_text()
     assert "kubectl --namespace prod exec --stdin demo-1 --container node -- " in calls
     assert json.loads(done.stdout)["shards_healthy"] == 2
-    assert plugin("list", "demo", "--unknown").returncode == 2
+    for command in "list", "tail":
+        refused = plugin(command, "demo", "--unknown")
+        assert refused.returncode == 2 and "--unknown" in refused.stderr and not refused.stdout
     cut = plugin("show", "demo", "cut-short")
     assert cut.returncode == 1 and "the output is incomplete" in cut.stderr
     assert plugin("list", "demo").returncode == 0
