@@ -65,12 +65,15 @@ _THAI_QUESTION = re.compile(
     r"(?:ดี)?\ ?(?:ครับ|คะ|ค่ะ|นะ|จ๊ะ)*$|ทำไม|อย่างไร|กี่"
 )
 """Matches the words that mark a question in Thai, which has no question mark."""
-_NEGATION = re.compile(
-    r"(?<![^\ \n(])(?:[Nn](?:o|ot|ever|icht|ie|iet|ão|on|unca|e)|[Kk]ein\w*|[Нн]е"
-    r"|stopped|quit|off|sold|left|moved|broke|ended|divorced|cancell?ed|gave)"
-    r"(?![^\ \n,.!])|n['\u2019]t|\ n['\u2019]|不|没|ない|ません|ไม่|않|नहीं",
+_NEGATING_WORD = re.compile(
+    r"[\ \n(](?:[Nn](?:o|ot|ever|icht|ie|iet|ão|on|unca|e)|[Kk]ein\w*|[Нн]е"
+    r"|stopped|quit|off|sold|left|moved|broke|ended|divorced|cancell?ed|gave)(?![^\ \n,.!])",
     re.ASCII,
 )
+"""Matches a word that negates or retracts, with the character before it. A lookbehind would make
+the search several times slower."""
+_NEGATIONS = "n't", "n\u2019t", " n'", " n\u2019", "不", "没", "ない", "ません", "ไม่", "않", "नहीं"
+"""Negations that need not be a word of their own."""
 _FENCE = re.compile("```|~~~")
 _MARKUP = re.compile(r"<[^\s\d=]|\[/?[A-Z_]{4,}\]", re.ASCII)
 """Matches a tag, or a special token of a chat template."""
@@ -123,7 +126,8 @@ def may_retract(sentence: str) -> bool:
     """Whether the sentence may take back an earlier statement. That is assumed if it is not a
     question, and contains a negation in one of a dozen languages or an English word such as
     "cancelled"."""
-    return bool(_NEGATION.search(sentence)) and not _is_question(sentence)
+    negates = any(each in sentence for each in _NEGATIONS) or _NEGATING_WORD.search(f" {sentence}")
+    return bool(negates) and not _is_question(sentence)
 
 
 def _is_question(sentence: str) -> bool:
