@@ -226,7 +226,7 @@ def test_an_invalid_conversation_has_a_problem(text: bytes, said: str) -> None:
     ids=["csv", "pdf", "lines", "object", "cut-array", "zip", "cut-zip"],
 )
 def test_another_file_gets_one_error(content: bytes) -> None:
-    with pytest.raises(InvalidFileError, match=r"(?s)nothing was done.*ShareGPT"):
+    with pytest.raises(InvalidFileError, match=r"(?s)No conversation was found.*ShareGPT"):
         read_all(content)
 
 

@@ -211,5 +211,5 @@ def test_interleaved_rows_are_grouped_by_their_conversation(content: str) -> Non
 )
 def test_an_invalid_row_stops_the_import_before_it_begins(content: str, said: str) -> None:
     file = ConversationFile(io.BufferedReader(io.BytesIO(content.encode())), None)
-    with pytest.raises(InvalidFileError, match=f"Nothing was done. In {said}"):
+    with pytest.raises(InvalidFileError, match=f"The table was not read. In {said}"):
         file.next()

@@ -358,6 +358,8 @@ def test_several_processes_give_the_same_json_for_several_policies(tmp_path: Pat
     assert [row["method"] for row in one["totals"]][-2:] == ["our last_n", "our agent"]
     assert all(row["ratio_min"] <= row["ratio"] <= row["ratio_max"] for row in one["totals"])
     assert "This is a random sample. Add --all" in replay(tmp_path, ".", "--sample=1").stdout
+    (tmp_path / "settings.json").write_text('{"theme": "dark"}')
+    assert "Left out: settings.json: No conversation was found." in replay(tmp_path, ".").stderr
 
 
 @pytest.mark.slow

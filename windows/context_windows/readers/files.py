@@ -218,8 +218,7 @@ class ConversationFile:
             yield from self._table(chain(first, entries), column(first[-1].row, CHAT_IDS))
         elif first and not first[-1].conversation:
             raise InvalidFileError(
-                f"No conversation was found, so nothing was done. In {first[0].location}:"
-                f" {first[0].problem}\n{FORMATS}"
+                f"No conversation was found. In {first[0].location}: {first[0].problem}\n{FORMATS}"
             )
         else:
             yield from chain(first, entries)
@@ -235,7 +234,7 @@ class ConversationFile:
             if row is None or column(row, CHAT_IDS) != id_name:
                 problem = entry.problem if not row and entry.problem else f"It has no `{id_name}`."
                 raise InvalidFileError(
-                    f"Nothing was done. In {entry.location}: {problem}\nEach row of a table"
+                    f"The table was not read. In {entry.location}: {problem}\nEach row of a table"
                     f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
                 )
             rows = chats.setdefault(str(row.pop(id_name)), [])

@@ -89,7 +89,7 @@ class Sample:
         except InvalidFileError as error:
             if name in self._named:
                 raise
-            print(f"Left out {name}: {error.message.splitlines()[0]}", file=sys.stderr)
+            print(f"Left out: {error.message.splitlines()[0]}", file=sys.stderr)
 
 
 def _files_in(name: str) -> list[str]:
