@@ -187,10 +187,10 @@ def test_a_context_that_is_created_again_gets_its_settings_again(store: Store, w
 
 
 def test_the_trigger_decides_when_a_window_is_compacted(store: Store) -> None:
-    chat = store.context("trigger", budget=1_000, trigger_ratio=0.2, policy={"strategy": "manual"})
+    chat = store.context("trigger", budget=1_000, trigger=0.2, policy={"strategy": "manual"})
     chat.append({"role": "user", "content": "word " * 300}, ANSWER, QUESTION)
     assert chat.window("openai").needs_compaction
-    chat.update(trigger_ratio=0.9)
+    chat.update(trigger=0.9)
     assert not chat.window("openai").needs_compaction
 
 

@@ -33,6 +33,7 @@ from contextstore.core.exchange import (
     Steps,
 )
 from contextstore.core.following import Follower
+from contextstore.core.keywords import checked_methods
 from contextstore.core.messages import Branch, Media, encode
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import StepOptions, TurnStepOptions, WindowOptions
@@ -77,6 +78,7 @@ PAGE = 500
 """Number of messages that `history` reads at once."""
 
 
+@checked_methods
 class AsyncStore:
     """A connection to Context Store.
 
@@ -87,7 +89,7 @@ class AsyncStore:
     A call that fails or finds a busy node is retried, also on the other nodes. Every write has an
     idempotency key, so it takes effect once. Any call may raise `Unavailable`, `AccessDenied`,
     `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
-    other errors.
+    other errors. An unknown option is a `TypeError`, and nothing is sent.
 
     The requests are those of the HTTP API, `docs/api/`. Paths begin with `/v1`.
     """
@@ -140,6 +142,7 @@ class AsyncStore:
         model_family: str | None = None,
         budget: int | None = None,
         tokenizer: str | None = None,
+        trigger: float | None = None,
         trigger_ratio: float | None = None,
         target_ratio: float | None = None,
         policy: str | Policy | None = None,
@@ -162,8 +165,9 @@ class AsyncStore:
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
             tokenizer: What counts the tokens, such as `o200k_base`. By default `model` decides.
-            trigger_ratio: The share of the budget above which the window is compacted, in (0, 1].
-            target_ratio: The share that a compaction leaves. It must be below `trigger_ratio`.
+            trigger: The share of the budget above which the window is compacted, in (0, 1].
+            trigger_ratio: The same, under the name that the HTTP API and the library use.
+            target_ratio: The share that a compaction leaves. It must be below `trigger`.
             policy: `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
                 `{"strategy": "last_n", "config": {"limit": 60}}`. Any other string names a stored
                 policy, and `{"ref": name}` always does.
@@ -184,6 +188,7 @@ class AsyncStore:
             model_family=model_family,
             budget=budget,
             tokenizer=tokenizer,
+            trigger=trigger,
             trigger_ratio=trigger_ratio,
             target_ratio=target_ratio,
             policy=policy,
@@ -496,6 +501,7 @@ class AsyncStore:
             return Lost(str(error) or type(error).__name__)
 
 
+@checked_methods
 class AsyncContext:
     """One conversation, made by `AsyncStore.context`.
 
@@ -980,6 +986,7 @@ class AsyncContext:
         model_family: str | None = None,
         budget: int | None = None,
         tokenizer: str | None = None,
+        trigger: float | None = None,
         trigger_ratio: float | None = None,
         target_ratio: float | None = None,
         policy: str | Policy | None = None,
@@ -1001,6 +1008,7 @@ class AsyncContext:
             model_family=model_family,
             budget=budget,
             tokenizer=tokenizer,
+            trigger=trigger,
             trigger_ratio=trigger_ratio,
             target_ratio=target_ratio,
             policy=policy,
@@ -1082,6 +1090,7 @@ class AsyncContext:
         policy: str | Policy | None = None,
         *,
         budget: int | None = None,
+        trigger: float | None = None,
         trigger_ratio: float | None = None,
         target_ratio: float | None = None,
         model: str | None = None,
@@ -1102,6 +1111,7 @@ class AsyncContext:
             model=model,
             model_family=model_family,
             budget=budget,
+            trigger=trigger,
             trigger_ratio=trigger_ratio,
             target_ratio=target_ratio,
             policy=policy,
@@ -1199,6 +1209,7 @@ class AsyncContext:
         await self._store._run(self._calls.delete(purge))
 
 
+@checked_methods
 class AsyncTurn:
     """A question and its answer, made by `AsyncContext.turn`.
 

@@ -31,6 +31,7 @@ from contextstore.core.exchange import (
     Steps,
 )
 from contextstore.core.following import Follower
+from contextstore.core.keywords import checked_methods
 from contextstore.core.messages import Branch, Media, encode
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import StepOptions, TurnStepOptions, WindowOptions
@@ -75,6 +76,7 @@ PAGE = 500
 """Number of messages that `history` reads at once."""
 
 
+@checked_methods
 class Store:
     """A connection to Context Store.
 
@@ -85,7 +87,7 @@ class Store:
     A call that fails or finds a busy node is retried, also on the other nodes. Every write has an
     idempotency key, so it takes effect once. Any call may raise `Unavailable`, `AccessDenied`,
     `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
-    other errors.
+    other errors. An unknown option is a `TypeError`, and nothing is sent.
 
     The requests are those of the HTTP API, `docs/api/`. Paths begin with `/v1`.
     """
@@ -137,6 +139,7 @@ class Store:
         model_family: str | None = None,
         budget: int | None = None,
         tokenizer: str | None = None,
+        trigger: float | None = None,
         trigger_ratio: float | None = None,
         target_ratio: float | None = None,
         policy: str | Policy | None = None,
@@ -159,8 +162,9 @@ class Store:
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
             tokenizer: What counts the tokens, such as `o200k_base`. By default `model` decides.
-            trigger_ratio: The share of the budget above which the window is compacted, in (0, 1].
-            target_ratio: The share that a compaction leaves. It must be below `trigger_ratio`.
+            trigger: The share of the budget above which the window is compacted, in (0, 1].
+            trigger_ratio: The same, under the name that the HTTP API and the library use.
+            target_ratio: The share that a compaction leaves. It must be below `trigger`.
             policy: `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
                 `{"strategy": "last_n", "config": {"limit": 60}}`. Any other string names a stored
                 policy, and `{"ref": name}` always does.
@@ -181,6 +185,7 @@ class Store:
             model_family=model_family,
             budget=budget,
             tokenizer=tokenizer,
+            trigger=trigger,
             trigger_ratio=trigger_ratio,
             target_ratio=target_ratio,
             policy=policy,
@@ -490,6 +495,7 @@ class Store:
             return Lost(str(error) or type(error).__name__)
 
 
+@checked_methods
 class Context:
     """One conversation, made by `Store.context`.
 
@@ -970,6 +976,7 @@ class Context:
         model_family: str | None = None,
         budget: int | None = None,
         tokenizer: str | None = None,
+        trigger: float | None = None,
         trigger_ratio: float | None = None,
         target_ratio: float | None = None,
         policy: str | Policy | None = None,
@@ -991,6 +998,7 @@ class Context:
             model_family=model_family,
             budget=budget,
             tokenizer=tokenizer,
+            trigger=trigger,
             trigger_ratio=trigger_ratio,
             target_ratio=target_ratio,
             policy=policy,
@@ -1072,6 +1080,7 @@ class Context:
         policy: str | Policy | None = None,
         *,
         budget: int | None = None,
+        trigger: float | None = None,
         trigger_ratio: float | None = None,
         target_ratio: float | None = None,
         model: str | None = None,
@@ -1092,6 +1101,7 @@ class Context:
             model=model,
             model_family=model_family,
             budget=budget,
+            trigger=trigger,
             trigger_ratio=trigger_ratio,
             target_ratio=target_ratio,
             policy=policy,
@@ -1189,6 +1199,7 @@ class Context:
         self._store._run(self._calls.delete(purge))
 
 
+@checked_methods
 class Turn:
     """A question and its answer, made by `Context.turn`.
 

@@ -21,8 +21,9 @@ import {
   WindowNotRead,
 } from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
-import { follow, type FollowOptions } from "./following.js";
+import { follow, FOLLOW_OPTIONS, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
+import { checkOptions } from "./options.js";
 import { type SearchResults, searchQuery, toResults } from "./search.js";
 import { hashIfLarge, toApiFields, type Settings, warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
@@ -64,6 +65,19 @@ export interface AppendOptions {
   create?: boolean;
 }
 
+const APPEND_OPTIONS = [
+  "window",
+  "format",
+  "ifVersion",
+  "ifSeq",
+  "key",
+  "tokenCount",
+  "parent",
+  "replaces",
+  "recall",
+  "create",
+] as const;
+
 /** A branch, by one seq or message id. */
 export interface BranchOptions {
   /** It ends at this message. */
@@ -78,6 +92,16 @@ export interface BranchOptions {
 
 /** Those of `append`, and those that say which window follows. */
 export type StepOptions = AppendOptions & Omit<WindowOptions, "ifVersion" | "atVersion">;
+
+/** The options that `step` shares with `window`. */
+const READ_OPTIONS = [
+  "model",
+  "modelFamily",
+  "budget",
+  "explain",
+  "segments",
+  "cacheMarks",
+] as const;
 
 export interface CompactOptions {
   /** The first and the last seq of the messages that are replaced. */
@@ -178,7 +202,9 @@ export class Context {
    * @throws `TooLarge` if a message or the batch exceeds a limit of the server.
    * @throws `TypeError` for something that is no message, and for an unknown option.
    */
-  append(messages: object, options: AppendOptions = {}): Promise<AppendResponse> {
+  async append(messages: object, options: AppendOptions = {}): Promise<AppendResponse> {
+    refuseMessageAsOptions(options);
+    checkOptions(options, APPEND_OPTIONS);
     return this.post(messages, options);
   }
 
@@ -197,6 +223,8 @@ export class Context {
     messages: object,
     options: StepOptions = {},
   ): Promise<Window<F> & { appended: AppendResponse }> {
+    refuseMessageAsOptions(options);
+    checkOptions(options, [...APPEND_OPTIONS, ...READ_OPTIONS]);
     const { model, modelFamily, budget, explain, segments, cacheMarks, ...others } = options;
     const wanted = { model, modelFamily, budget, explain, segments, cacheMarks };
     const { fields, key, held } = this.prepareRead(format, wanted);
@@ -217,11 +245,8 @@ export class Context {
     asked?: object,
   ): Promise<AppendResponse> {
     const found = extractMessages(messages);
-    const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount, ...rest } = options;
-    const { parent, replaces, recall, create, ...others } = rest;
-    for (const name in others) {
-      throw new TypeError(`append has no option ${name}. Several messages are a list: [one, two].`);
-    }
+    const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount } = options;
+    const { parent, replaces, recall, create } = options;
     const [first] = tokenCount === undefined ? found : [{ ...found[0], token_count: tokenCount }];
     const saved = this.shared.saved.take(this.id, first);
     const next = found.length === 1 && (saved || first?.open) ? snapshot(first) : undefined;
@@ -292,6 +317,7 @@ export class Context {
    * @throws `Conflict` if the window does not have `ifVersion`.
    */
   async window<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
+    checkOptions(options, [...READ_OPTIONS, "ifVersion", "atVersion"]);
     const { fields, key, held } = this.prepareRead(format, options);
     const query = {
       ...fields,
@@ -358,7 +384,9 @@ export class Context {
    *
    * @throws `NotFound` if there is no such context or message.
    */
-  async switchBranch({ ifSeq, ...choice }: BranchOptions): Promise<ContextResponse> {
+  async switchBranch(options: BranchOptions): Promise<ContextResponse> {
+    checkOptions(options, ["head", "before", "through", "ifSeq"]);
+    const { ifSeq, ...choice } = options;
     const body = { ...choice, if_seq: ifSeq };
     return this.shared.withoutPrefix(read(await this.write("PUT", "/branch", body)));
   }
@@ -390,7 +418,9 @@ export class Context {
    * @throws `TypeError` if the question has no id, or `answerMs` is not positive.
    * @throws `Conflict` if the id was used for another message, or the question is erased or hidden.
    */
-  turn(question: object, { answerMs = 120_000, ...options }: TurnOptions = {}): Promise<Turn> {
+  turn(question: object, options: TurnOptions = {}): Promise<Turn> {
+    checkOptions(options, ["answerMs", "replaces", "regenerate", "recall"]);
+    const { answerMs = 120_000 } = options;
     return new Turn(this, this.shared.exchange.runtime.sleep, answerMs).begin(question, options);
   }
 
@@ -404,6 +434,7 @@ export class Context {
   async *history<F extends Format = "parts">(
     options: Pick<PageOptions<F>, "format" | "branch" | "media"> & { newestFirst?: boolean } = {},
   ): AsyncGenerator<Formatted<F>, void, undefined> {
+    checkOptions(options, ["format", "branch", "media", "newestFirst"]);
     const { format, newestFirst, branch, media } = options;
     let cursor: PageOptions = newestFirst ? {} : { afterSeq: 0 };
     for (;;) {
@@ -423,6 +454,15 @@ export class Context {
    *     const older = page.previous && (await chat.page({ beforeSeq: page.previous, limit: 20 }));
    */
   async page<F extends Format = "parts">(options: PageOptions<F> = {}): Promise<Page<F>> {
+    checkOptions(options, [
+      "beforeSeq",
+      "afterSeq",
+      "limit",
+      "branch",
+      "format",
+      "media",
+      "otherContext",
+    ]);
     const { beforeSeq, afterSeq, limit = 50, branch, format, media } = options;
     const path = beforeSeq === undefined && afterSeq === undefined ? "/tail" : "/messages";
     const { prefix } = this.shared;
@@ -457,8 +497,10 @@ export class Context {
    */
   async search(
     text: string,
-    { limit, branch, scope }: Pick<PageOptions, "limit" | "branch"> & { scope?: boolean } = {},
+    options: Pick<PageOptions, "limit" | "branch"> & { scope?: boolean } = {},
   ): Promise<SearchResults> {
+    checkOptions(options, ["limit", "branch", "scope"]);
+    const { limit, branch, scope } = options;
     try {
       const query = { q: searchQuery(text), limit, branch, scope };
       return toResults(read(await this.send("GET", "/search", { query })), this.shared.prefix);
@@ -480,6 +522,7 @@ export class Context {
   async *follow<F extends Format = "parts">(
     options: FollowOptions<F> = {},
   ): AsyncGenerator<Formatted<F>, void, undefined> {
+    checkOptions(options, FOLLOW_OPTIONS);
     const { exchange, ticket } = this.shared;
     yield* follow(exchange, this.path, ticket && (() => ticket(this.id)), options);
   }
@@ -551,6 +594,7 @@ export class Context {
   async fork(
     options: { seq?: number; id?: string; metadata?: Record<string, unknown> } = {},
   ): Promise<Context> {
+    checkOptions(options, ["seq", "id", "metadata"]);
     const { prefix } = this.shared;
     const name =
       options.id === undefined ? { prefix: prefix || undefined } : { id: prefix + options.id };
@@ -616,7 +660,9 @@ export class Context {
    * @param reference - Its SHA-256 in hex, or the path in a page with `media: "reference"`.
    * @param options - `range` is a `Range` header, such as `bytes=0-1023`.
    */
-  async file(reference: string, { range }: { range?: string | null } = {}): Promise<Response> {
+  async file(reference: string, options: { range?: string | null } = {}): Promise<Response> {
+    checkOptions(options, ["range"]);
+    const { range } = options;
     const sha256 = encodeURIComponent(reference.split("/").pop()!);
     const { bytes, headers } = await this.shared.exchange.send({
       ...this.request("GET", `/files/${sha256}`, {}),
@@ -667,8 +713,9 @@ export class Context {
    *   longer cleared.
    * @throws `NotFound` if there is no such context or message.
    */
-  async clear({ through }: { through?: number | string } = {}): Promise<VersionResponse> {
-    return read(await this.write("PUT", "/cleared", { through }));
+  async clear(options: { through?: number | string } = {}): Promise<VersionResponse> {
+    checkOptions(options, ["through"]);
+    return read(await this.write("PUT", "/cleared", options));
   }
 
   /** Undo every `clear`. Messages that `hide` has hidden stay so. */
@@ -703,9 +750,10 @@ export class Context {
    *
    * @param options - `purge` erases it for good.
    */
-  async delete({ purge = false } = {}): Promise<void> {
+  async delete(options: { purge?: boolean } = {}): Promise<void> {
+    checkOptions(options, ["purge"]);
     try {
-      await this.send("DELETE", "", { query: { purge: purge ? "true" : undefined } });
+      await this.send("DELETE", "", { query: { purge: options.purge ? "true" : undefined } });
     } catch (error) {
       if (!isMissing(error)) throw error; // One that does not exist is deleted already.
     }
@@ -721,6 +769,7 @@ export class Context {
       "media"
     > = {},
   ): Promise<WindowResponse> {
+    checkOptions(options, ["ifVersion", "budgetTokens", "explain", "media"]);
     const { ifVersion: if_version, budgetTokens: budget_tokens, explain, media } = options;
     const query = { if_version, budget_tokens, explain: explain ? "true" : undefined, media };
     return read(await this.postWithSettings("/context", { query }, true));
@@ -728,6 +777,7 @@ export class Context {
 
   /** The newest messages. `offset` skips some from the end. For a chat screen, `page` is better. */
   async getTail(options: { offset?: number; limit?: number } = {}): Promise<Page> {
+    checkOptions(options, ["offset", "limit"]);
     return toPage(read(await this.send("GET", "/tail", { query: { ...options } })));
   }
 
@@ -778,6 +828,12 @@ export function buildQuery(fields: Record<string, string | number | boolean | un
   return given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
 }
 
+/** Python's client takes several messages as several arguments, so people try that here too. */
+function refuseMessageAsOptions(options: object): void {
+  if (Object.hasOwn(options, "role"))
+    throw new TypeError("Several messages are a list: [one, two].");
+}
+
 /** Messages in the format `parts` have their seqs and metadata. */
 function toPage<F extends Format>(body: any): Page<F> {
   if (body.seqs) return { erased: [], hidden: [], ...body };
@@ -796,6 +852,7 @@ function toWindow<F extends Format>(format: F, body: object): Window<F> {
 }
 
 function buildRewrite(replacement: object, options: CompactOptions): object {
+  checkOptions(options, ["covers", "throughSeq", "ifVersion", "replaceSystem", "key"]);
   const { covers, throughSeq, ifVersion, replaceSystem } = options;
   const isEmpty = covers && Array.isArray(replacement) && !replacement.length;
   return {

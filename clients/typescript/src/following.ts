@@ -41,6 +41,18 @@ export interface FollowOptions<F extends Format = "parts"> {
   onHidden?: (hiding: Hiding) => void;
 }
 
+export const FOLLOW_OPTIONS = [
+  "afterSeq",
+  "format",
+  "media",
+  "signal",
+  "onDelta",
+  "onBranch",
+  "onMetadata",
+  "onErased",
+  "onHidden",
+] as const;
+
 /**
  * The messages of the context at `path`. An open one may grow wherever it stands: it comes again
  * with the next revision. `ticket` returns a new ticket for each connection, where there is no key.

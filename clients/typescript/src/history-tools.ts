@@ -10,6 +10,7 @@ import type { Context } from "./context.js";
 import { InvalidRequest, NotFound, Unavailable } from "./errors.js";
 import { profileCalls } from "./profiles.js";
 import { ownId } from "./search.js";
+import { checkOptions } from "./options.js";
 import { toToolSet } from "./tools.js";
 import type { Format } from "./window.js";
 
@@ -28,6 +29,8 @@ export interface HistoryToolOptions {
   profile?: boolean;
 }
 
+const OPTIONS = ["charsMax", "profile"] as const;
+
 /** A failed call. Its message gives the model the next step. */
 class Mistake extends Error {}
 
@@ -41,9 +44,10 @@ class Mistake extends Error {}
  */
 export function historyTools(
   format: Exclude<Format, "parts" | `ai-sdk${string}`> = "openai",
-  { profile }: Pick<HistoryToolOptions, "profile"> = {},
+  options: Pick<HistoryToolOptions, "profile"> = {},
 ): any[] {
-  const shaped = functions(profile).map(({ parameters, ...named }) => {
+  checkOptions(options, OPTIONS);
+  const shaped = functions(options.profile).map(({ parameters, ...named }) => {
     const chat = { type: "function", function: { ...named, parameters } };
     const tool = {
       openai: chat,
@@ -64,8 +68,12 @@ export function historyTools(
  *
  *     streamText({ model, messages, tools: { ...own, ...historyToolSet(chat) } });
  */
-export function historyToolSet(chat: Context, options?: HistoryToolOptions): Record<string, any> {
-  const tools = functions(options?.profile).map(({ name, description, parameters }) => {
+export function historyToolSet(
+  chat: Context,
+  options: HistoryToolOptions = {},
+): Record<string, any> {
+  checkOptions(options, OPTIONS);
+  const tools = functions(options.profile).map(({ name, description, parameters }) => {
     const execute = (input: unknown) => runHistoryTool(chat, name, input, options);
     return [name, { description, inputSchema: parameters, execute }];
   });
@@ -85,8 +93,10 @@ export async function runHistoryTool(
   chat: Context,
   name: string,
   input: unknown,
-  { charsMax = 4000 }: HistoryToolOptions = {},
+  options: HistoryToolOptions = {},
 ): Promise<string> {
+  checkOptions(options, OPTIONS);
+  const { charsMax = 4000 } = options;
   if (!(charsMax >= 1)) throw new RangeError("charsMax must be positive.");
   const isChange = name === REMEMBER || name === FORGET;
   try {

@@ -4,6 +4,7 @@ import type { AuditEventResponse, AuditResponse, ErasureResponse } from "./api.j
 import { buildQuery } from "./context.js";
 import { Unavailable } from "./errors.js";
 import { lost, read, responseError, retryAfterMs, RetryBudget } from "./exchange.js";
+import { checkOptions } from "./options.js";
 import type { Shared } from "./shared.js";
 
 /** The contexts that match all that is given. */
@@ -42,6 +43,7 @@ export async function erase(
   shared: Shared,
   options: Selector & { dryRun?: boolean },
 ): Promise<Receipt> {
+  checkOptions(options, ["prefix", "metadata", "dryRun"]);
   const dry_run = !!options.dryRun;
   const selector = { ...checked(shared, options), dry_run };
   const sum = { dry_run, contexts: 0, messages: 0, ids: [] as string[] };
@@ -65,6 +67,7 @@ export async function erase(
 }
 
 export async function exportContexts(shared: Shared, selector: Selector): Promise<Response> {
+  checkOptions(selector, ["prefix", "metadata"]);
   const { prefix, metadata } = checked(shared, selector);
   const query: Record<string, string> = { prefix };
   for (const name in metadata) query[`metadata.${name}`] = `${metadata[name]}`;

@@ -1,5 +1,6 @@
 /** The settings of a context. */
 
+import { checkOptions } from "./options.js";
 import type { Policy } from "./policies.js";
 import { type Tools, toolsAsJson } from "./tools.js";
 
@@ -14,8 +15,10 @@ export interface Settings {
    */
   budget?: number;
   /** The share of the budget above which the window is compacted, in (0, 1]. */
+  trigger?: number;
+  /** The same as `trigger`, under the name that the HTTP API and the library use. */
   triggerRatio?: number;
-  /** The share that a compaction leaves. It must be below `triggerRatio`. */
+  /** The share that a compaction leaves. It must be below `trigger`. */
   targetRatio?: number;
   /** What counts the tokens, such as `o200k_base`. By default `model` decides. */
   tokenizer?: string;
@@ -44,6 +47,21 @@ export interface Settings {
   retention?: string | null;
 }
 
+const SETTINGS = [
+  "model",
+  "modelFamily",
+  "budget",
+  "trigger",
+  "triggerRatio",
+  "targetRatio",
+  "tokenizer",
+  "policy",
+  "metadata",
+  "instructions",
+  "tools",
+  "retention",
+] as const;
+
 /** The strategies that need no config, so that their name alone is a policy. */
 const SIMPLE_STRATEGIES = ["auto", "agent", "last_n", "semantic", "manual"];
 
@@ -53,13 +71,18 @@ function policyNamed(name: string): object {
 
 /** The settings by their names in the API. */
 export function toApiFields(settings: Settings): Record<string, unknown> {
+  checkOptions(settings, SETTINGS);
+  const { trigger, triggerRatio } = settings;
+  if (trigger != null && triggerRatio != null && trigger !== triggerRatio) {
+    throw new TypeError("trigger and triggerRatio are the same setting. Give only one of them.");
+  }
   const { model, budget, tokenizer, policy, metadata, instructions, tools } = settings;
   const fields = {
     model,
     model_family: settings.modelFamily,
     token_budget: budget,
     tokenizer,
-    trigger_ratio: settings.triggerRatio,
+    trigger_ratio: trigger ?? triggerRatio,
     target_ratio: settings.targetRatio,
     policy: typeof policy === "string" ? policyNamed(policy) : policy,
     metadata,

@@ -6,6 +6,7 @@ import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
+import { checkOptions } from "./options.js";
 import { audit, erase, exportContexts } from "./privacy.js";
 import type { AuditFilter, Receipt, Selector } from "./privacy.js";
 import { profileCalls, type User } from "./profiles.js";
@@ -50,6 +51,18 @@ export interface StoreOptions {
   fetch?: typeof fetch;
 }
 
+const STORE_OPTIONS = [
+  "baseUrl",
+  "apiKey",
+  "prefix",
+  "ticket",
+  "timeoutMs",
+  "retryMs",
+  "windowCacheBytes",
+  "discover",
+  "fetch",
+] as const;
+
 export interface ListOptions {
   /** Only ids that begin with it. */
   prefix?: string;
@@ -74,7 +87,7 @@ export interface ListOptions {
  * A call that fails or finds a busy node is retried, also on the other nodes. Every write has an
  * idempotency key, so it takes effect once. Any call may throw `Unavailable`, `AccessDenied`,
  * `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
- * other errors.
+ * other errors. An unknown option is a `TypeError`, and nothing is sent.
  *
  * The requests are those of the HTTP API, `docs/api/`. Paths begin with `/v1`.
  */
@@ -87,6 +100,7 @@ export class Store {
    * @throws `TypeError` if a URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
    */
   constructor(options: StoreOptions = {}) {
+    checkOptions(options, STORE_OPTIONS);
     const {
       timeoutMs = 10_000,
       retryMs = 60_000,
@@ -147,6 +161,7 @@ export class Store {
    *     await store.listPage({ metadata: { user: "42" }, newestFirst: true, limit: 20 });
    */
   async listPage(options: ListOptions = {}): Promise<ContextsResponse> {
+    checkOptions(options, ["prefix", "metadata", "status", "newestFirst", "limit", "cursor"]);
     const { shared } = this;
     const { status, limit, cursor } = options;
     const query = {
@@ -169,6 +184,7 @@ export class Store {
    * @param text - Any text. A message needs only one of its words.
    */
   async search(text: string, options: SearchOptions = {}): Promise<SearchResults> {
+    checkOptions(options, ["prefix", "metadata", "limit", "perContext"]);
     const { shared } = this;
     const query = buildQuery({
       q: searchQuery(text),
@@ -198,11 +214,12 @@ export class Store {
    * @throws `InvalidRequest` if the text looks like a key or a password, or the profile is full.
    * @throws `NotFound` if the profile has no entry with one of these ids.
    */
-  remember(
+  async remember(
     user: User,
     text: string,
     options: { replaces?: readonly number[] } = {},
   ): Promise<ProfileEntry> {
+    checkOptions(options, ["replaces"]);
     return profileCalls(this.shared, user).remember(text, options.replaces);
   }
 
@@ -245,6 +262,7 @@ export class Store {
    * needs the scope `admin`. One with a prefix gets the events of its own keys.
    */
   audit(filter: AuditFilter = {}): AsyncGenerator<AuditEventResponse, void, undefined> {
+    checkOptions(filter, ["action", "keyName", "requestId", "contextId", "since"]);
     return audit(this.shared, filter);
   }
 

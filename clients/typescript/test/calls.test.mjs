@@ -103,7 +103,7 @@ test("the AWS SDK gives and gets bytes", async () => {
 });
 
 test("settings are sent when they differ", async () => {
-  const first = newChat({ budget: 3_000, triggerRatio: 0.7, metadata: { user: "42" } });
+  const first = newChat({ budget: 3_000, trigger: 0.7, metadata: { user: "42" } });
   await first.append(QUESTION);
   await first.update({ metadata: { topic: "orders" } });
 
@@ -417,7 +417,7 @@ test("the calls of the original client work", async () => {
   const original = client.createClient({ baseUrl: `${process.env.CONTEXTSTORE_URL}/v1` });
   /** @type {client.Policy} */
   const policy = { strategy: "last_n", config: { limit: 400 } };
-  const chat = await original.context(id, { budget: 1_000_000, triggerRatio: 0.7, policy });
+  const chat = await original.context(id, { budget: 1_000_000, trigger: 0.7, policy });
   const message = { role: "user", parts: [{ type: "text", text: "Hello" }] };
   await chat.append(message, { tokenCount: 12 });
   await chat.append(message, { ifVersion: 1 });

@@ -76,6 +76,7 @@ def build_settings(
     model: str | None,
     model_family: str | None,
     budget: int | None,
+    trigger: float | None,
     trigger_ratio: float | None,
     target_ratio: float | None,
     policy: str | Mapping[str, Any] | None,
@@ -87,6 +88,8 @@ def build_settings(
 ) -> dict[str, Any]:
     """The settings that were given, by their names in the API. None removes instructions, tools
     or the retention."""
+    if None not in (trigger, trigger_ratio) and trigger != trigger_ratio:
+        raise TypeError("trigger and trigger_ratio are the same setting. Give only one of them.")
     removable = {"instructions": instructions, "tools": tools, "retention": retention}
     return {
         name: json.loads(encode(value)) for name, value in removable.items() if value is not ...
@@ -96,7 +99,7 @@ def build_settings(
             "model_family": model_family,
             "token_budget": budget,
             "tokenizer": tokenizer,
-            "trigger_ratio": trigger_ratio,
+            "trigger_ratio": trigger_ratio if trigger is None else trigger,
             "target_ratio": target_ratio,
             "policy": policy_named(policy) if isinstance(policy, str) else policy,
             "metadata": metadata,

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from contextstore.core.contexts import ContextCalls
 from contextstore.core.errors import InvalidRequest, NotFound, Unavailable
 from contextstore.core.exchange import Steps
+from contextstore.core.keywords import checked_keywords
 from contextstore.core.profiles import ProfileCalls
 from contextstore.core.searches import SearchResults
 
@@ -104,6 +105,7 @@ class _Mistake(Exception):
     """A failed call. Its message gives the model the next step."""
 
 
+@checked_keywords
 def history_tools(format: str = "openai", *, profile: bool = False) -> list[dict[str, Any]]:
     """The definitions of `search_history` and `read_message`. `Context.run_history_tool` runs them.
 

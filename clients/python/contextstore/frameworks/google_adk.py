@@ -32,6 +32,7 @@ from google.adk.sessions.state import State
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import Conflict, NotFound
+from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import (
     encode,
     is_compressed,
@@ -90,6 +91,7 @@ class ContextStoreSessionService(BaseSessionService):
         retention: Time without a write after which a context is purged, such as `30d`.
     """
 
+    @checked_keywords
     def __init__(
         self,
         store: AsyncStore,
@@ -292,6 +294,7 @@ class ContextStorePlugin(BasePlugin):
         ValueError: The service has neither a `budget` nor a `policy`, and thus no window.
     """
 
+    @checked_keywords
     def __init__(self, service: ContextStoreSessionService) -> None:
         if not service._has_window:
             raise ValueError("Give the ContextStoreSessionService a budget or a policy.")

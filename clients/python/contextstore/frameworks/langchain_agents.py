@@ -37,6 +37,7 @@ from langgraph.config import get_config
 
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, NotFound
+from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import JsonObject, encode, json_value
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import ERASED_TEXT
@@ -80,6 +81,7 @@ class ContextStoreWindow(AgentMiddleware):
         cache_marks: Whether to add the prompt cache breakpoints that the model needs.
     """
 
+    @checked_keywords
     def __init__(
         self,
         store: Store,

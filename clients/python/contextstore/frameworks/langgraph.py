@@ -39,6 +39,7 @@ from langgraph.checkpoint.base import (
 )
 
 from contextstore.core.errors import Conflict, Deleted, InvalidRequest, NotFound
+from contextstore.core.keywords import checked_keywords
 from contextstore.frameworks import large_values
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.policies import Policy
@@ -87,6 +88,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
         serde: The serializer of checkpoints; by default LangGraph's.
     """
 
+    @checked_keywords
     def __init__(
         self,
         store: Store,

@@ -25,6 +25,7 @@ from llama_index.core.memory import BaseMemory  # type: ignore[import-not-found]
 from pydantic import PrivateAttr, TypeAdapter
 
 from contextstore.core.errors import NotFound
+from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import encode, with_usage
 from contextstore.frameworks.blanks import with_notes
 from contextstore.frameworks.foreign import are_foreign, conversation, from_openai, to_call_part
@@ -65,6 +66,7 @@ class ContextStoreMemory(BaseMemory):
 
     _context: CalledContext = PrivateAttr()
 
+    @checked_keywords
     def __init__(
         self,
         chat_id: str,

@@ -29,6 +29,7 @@ from agents.run import CallModelData, ModelInputData
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, Deleted, NotFound
+from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import is_compressed, is_list, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs, with_notes
@@ -76,6 +77,7 @@ class ContextStoreSession:
 
     session_settings: SessionSettings | None
 
+    @checked_keywords
     def __init__(
         self,
         session_id: str,

@@ -27,6 +27,7 @@ from pydantic_ai.ui.vercel_ai.request_types import UIMessage
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import NotFound
+from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import JsonObject, is_compressed, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import read, with_blanks
@@ -74,6 +75,7 @@ class ContextStoreHistory(AbstractCapability[Any]):
         retention: Time without a write after which a context is purged, such as `30d`.
     """
 
+    @checked_keywords
     def __init__(
         self,
         conversation_id: str,

@@ -24,6 +24,7 @@ import {
 import type { Message } from "../api.js";
 import type { Context } from "../context.js";
 import { Conflict, ContextStoreError, NotFound, TooLarge } from "../errors.js";
+import { checkOptions } from "../options.js";
 import { BadRequest, continued, parseQuestion } from "./browser.js";
 import { withCall } from "./calls.js";
 import { endAnswers, MARK, STORED, unfinished, unlessEnded, without, WRITER } from "./forms.js";
@@ -74,6 +75,22 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   branches?: boolean;
 };
 
+const ANSWER_OPTIONS = [
+  "tools",
+  "branches",
+  "messageMetadata",
+  "sendReasoning",
+  "sendSources",
+  "sendStart",
+  "sendFinish",
+  "redactToolErrors",
+  "onStepEnd",
+  "onStepFinish",
+  "onEnd",
+  "onFinish",
+  "onError",
+] as const;
+
 /** The arguments of `streamText` that come from the store. */
 export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
   messages: ModelMessage[];
@@ -108,6 +125,7 @@ export async function respond<TOOLS extends ToolSet = {}>(
   ask: (input: ModelInput<TOOLS>) => AskedModel | Promise<AskedModel>,
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
+  checkOptions(options, ANSWER_OPTIONS);
   const { tools } = options;
   chat = withCall(chat, { tools: await definitionsOf(tools) });
   let begun: Begun | Response;

@@ -2,6 +2,7 @@
 
 import type { UIMessage } from "ai";
 import type { Context, Page } from "../context.js";
+import { checkOptions } from "../options.js";
 import { marked, STORED, without, WRITER } from "./forms.js";
 
 /** Number of messages that are read at once. */
@@ -35,8 +36,10 @@ export interface Tree {
  */
 export async function load(
   chat: Context,
-  { limit = 50, media }: LoadOptions & { limit?: number } = {},
+  options: LoadOptions & { limit?: number } = {},
 ): Promise<UIMessage[]> {
+  checkOptions(options, ["limit", "media"]);
+  const { limit = 50, media } = options;
   const found: UIMessage[] = [];
   for (let beforeSeq: number | null | undefined; beforeSeq !== null && found.length < limit;) {
     const count = Math.min(PAGE, limit - found.length);
@@ -53,15 +56,17 @@ export async function load(
 }
 
 /** The messages of all branches as `load` gives them, for `threadHistory`. */
-export async function loadTree(chat: Context, { media }: LoadOptions = {}): Promise<Tree> {
+export async function loadTree(chat: Context, options: LoadOptions = {}): Promise<Tree> {
+  checkOptions(options, ["media"]);
+  const { media } = options;
   const tree: Tree = { headId: null, messages: [] };
   /** By seq, the id of the last message that a page shows up to there. */
   const ids = new Map<number, string | null>();
   for (let afterSeq: number | null = 0; afterSeq !== null;) {
-    const options = { afterSeq, limit: PAGE, branch: "all" } as const;
+    const range = { afterSeq, limit: PAGE, branch: "all" } as const;
     // Only the stored form has the parents. It is read first, so the other one has all of its seqs.
-    const stored: Page = await chat.page({ ...options, media: "reference" });
-    const page = await chat.page({ ...options, format: "ai-sdk", media });
+    const stored: Page = await chat.page({ ...range, media: "reference" });
+    const page = await chat.page({ ...range, format: "ai-sdk", media });
     const messages = shown(page);
     for (const { seq, parent = seq - 1 } of stored.messages) {
       let parentId = ids.get(parent) ?? null;

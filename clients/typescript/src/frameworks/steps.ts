@@ -2,6 +2,7 @@
 
 import { asSchema, type ModelMessage, type PrepareStepFunction, type ToolSet } from "ai";
 import type { Context } from "../context.js";
+import { checkOptions } from "../options.js";
 import { toolsAsJson } from "../tools.js";
 import { type Added, type ModelCall, storeEnd, windowForCall } from "./calls.js";
 import { type FinishedStep, withStep } from "./usage.js";
@@ -45,8 +46,10 @@ export interface WindowHooks<TOOLS extends ToolSet> {
  */
 export function withWindow<TOOLS extends ToolSet = {}>(
   chat: Context,
-  { tools }: { tools?: TOOLS } = {},
+  options: { tools?: TOOLS } = {},
 ): WindowHooks<TOOLS> {
+  checkOptions(options, ["tools"]);
+  const { tools } = options;
   let call: ModelCall = {};
   let window: Added["window"];
   let responseCount = 0;

@@ -1,0 +1,49 @@
+"""Names the nearest option when a call gets an unknown keyword argument.
+
+Python itself does so only from 3.13 on, and only for small misspellings.
+"""
+
+import inspect
+from collections.abc import Callable, Mapping
+from difflib import get_close_matches
+from functools import wraps
+from typing import Any, TypeVar, cast
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+Class = TypeVar("Class", bound=type)
+
+
+def checked_methods(cls: Class) -> Class:
+    """Apply `checked_keywords` to the constructor and the public methods of a class."""
+    for name, method in list(vars(cls).items()):
+        if inspect.isfunction(method) and (name == "__init__" or not name.startswith("_")):
+            setattr(cls, name, checked_keywords(method))
+    return cls
+
+
+def checked_keywords(function: Function) -> Function:
+    """Make a function raise a `TypeError` with the nearest name for an unknown keyword."""
+    spec = inspect.getfullargspec(function)
+    names = [name for name in spec.args + spec.kwonlyargs if name != "self"]
+    if spec.varkw or not names:
+        return function
+
+    def check(keywords: Mapping[str, Any]) -> None:
+        for given in keywords:
+            if given not in names:
+                (nearest,) = get_close_matches(given.lower(), names, n=1, cutoff=0)
+                raise TypeError(
+                    f'{function.__qualname__}() has no option "{given}". Did you mean "{nearest}"?'
+                    f" The options are: {', '.join(names)}."
+                )
+
+    def call(*arguments: Any, **keywords: Any) -> Any:
+        check(keywords)
+        return function(*arguments, **keywords)
+
+    async def call_async(*arguments: Any, **keywords: Any) -> Any:
+        return await call(*arguments, **keywords)
+
+    # Mocks and web frameworks decide by `iscoroutinefunction` whether to await a function.
+    wrapper = call_async if inspect.iscoroutinefunction(function) else call
+    return cast(Function, wraps(function)(wrapper))
