@@ -1,6 +1,6 @@
 # `make` lists the targets.
 #
-# A new machine needs Python 3.11 or later and make. Packages are installed into .venv, and missing
+# A new machine needs Python 3.11 to 3.15 and make. Packages are installed into .venv, and missing
 # programs such as Rust into build/programs, both from the lock files in requirements/.
 
 SHELL := /bin/bash
@@ -12,8 +12,11 @@ SHELL := /bin/bash
 unexport PYTHONDONTWRITEBYTECODE
 export CARGO_TARGET_DIR ?= $(CURDIR)/build/cargo
 
-PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
-	if "$$p" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done)
+# A Python that we test is preferred, because the locked packages may have no wheels for a newer one.
+TESTED_PYTHONS := 3.15 3.14 3.13 3.12 3.11
+IS_TESTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(TESTED_PYTHONS)".split())
+PYTHON ?= $(shell for p in python3 $(addprefix python,$(TESTED_PYTHONS)); do \
+	if "$$p" -c '$(IS_TESTED)' >/dev/null 2>&1; then echo $$p; break; fi; done)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/uv pip install --python $(BIN)/python
@@ -153,7 +156,8 @@ setup: $(VENV)/.installed
 
 # Debian's Python has no ensurepip without python3-venv, but it may have pip.
 $(VENV)/.python: requirements/build.lock
-	@test -n "$(PYTHON)" || { echo "Python 3.11 or later is needed: add PYTHON=/path/to/python3.11" >&2; exit 1; }
+	@test -n "$(PYTHON)" || { echo "Found none of the Pythons that we test: $(TESTED_PYTHONS)." \
+		"Install one, or try another with PYTHON=/path/to/python3" >&2; exit 1; }
 	@echo "Creating $(VENV)"
 	@if $(PYTHON) -c 'import ensurepip' 2>/dev/null || ! $(PYTHON) -c 'import pip' 2>/dev/null; \
 	then $(PYTHON) -m venv $(VENV); pip="$(BIN)/python -m pip"; \

@@ -72,7 +72,7 @@ PROGRAMS = {
     ),
     # The first is the release in Debian 12. The tests need exactly these, never the machine's.
     "oldest-python": Program(["python==3.11.2"], lambda: False),
-    "newest-python": Program(["python 3.14.* *_cp314"], lambda: False),
+    "newest-python": Program(["python 3.15.* *_cp315"], lambda: False),
     "helm": Program(["kubernetes-helm==4.2.0"], lambda: on_path("helm")),
     "kubectl": Program(["kubernetes-client==1.34.3"], lambda: on_path("kubectl")),
     # For e2e/localkube, whose flags suit these versions.

@@ -1,5 +1,6 @@
 """A local model in its own process."""
 
+import sys
 from pathlib import Path
 from urllib.parse import quote
 
@@ -10,6 +11,10 @@ from context_node.jobs.embeddings.model import LocalModel
 from context_node.jobs.summaries.calls import RunError
 from support.nodes.clusters import until
 from support.nodes.in_process import served
+
+pytestmark = pytest.mark.skipif(
+    sys.version_info >= (3, 15), reason="onnxruntime has no wheel for Python 3.15"
+)
 
 ANSWERS = {
     "What pet do they own?": "Bruno, our terrier, chewed through another leash.",

@@ -1,6 +1,9 @@
 """The product behaves the same on every Python that README names."""
 
 import re
+import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -48,6 +51,35 @@ def test_readme_names_the_pythons_that_are_tested() -> None:
     programs = tool("programs").PROGRAMS
     oldest, newest = (re.findall(r"3\.\d+", programs[each.name].specs[0]) for each in OTHER_PYTHONS)
     assert f"Python {oldest[0]} to {newest[0]}" in (ROOT / "README.md").read_text("utf-8")
+
+
+@pytest.mark.parametrize(
+    ("pythons", "chosen"),
+    [
+        ({"python3": 15, "python3.11": 11}, "python3"),
+        ({"python3": 16, "python3.11": 11}, "python3.11"),
+        ({"python3": 9, "python3.15": 15}, "python3.15"),
+        ({"python3": 16}, None),
+    ],
+)
+def test_make_prefers_a_tested_python_and_says_if_there_is_none(
+    pythons: dict[str, int], chosen: str | None, tmp_path: Path
+) -> None:
+    for name, minor in pythons.items():
+        (tmp_path / name).write_text(
+            f'#!/bin/sh\n[ "$1" = -c ] || {{ echo "{name} was chosen" >&2; exit 1; }}\n'
+            f'"{sys.executable}" -Sc "import sys; sys.version_info = 3, {minor}; $2"\n'
+        )
+        (tmp_path / name).chmod(0o755)
+    for name in ("make", "sed"):
+        (tmp_path / name).symlink_to(str(shutil.which(name)))
+
+    make = ["make", f"VENV={tmp_path}", f"{tmp_path}/.python"]
+    done = subprocess.run(
+        make, cwd=ROOT, env={"PATH": str(tmp_path)}, capture_output=True, text=True
+    )
+
+    assert (f"{chosen} was chosen" if chosen else "none of the Pythons that we test") in done.stderr
 
 
 def test_no_pattern_repeats_a_plain_group_possessively() -> None:

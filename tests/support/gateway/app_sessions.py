@@ -15,14 +15,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
-from os.path import commonprefix
 from typing import Any, NamedTuple
 
 import httpx
 
 import contextstore
 from support.gateway.gateways import running_gateway
-from support.gateway.model_server import Json, chunk
+from support.gateway.model_server import Json, chunk, common_prefix_length
 from support.machine.waiting import wait_until
 
 LIMITS = {"small": 8_192, "medium": 32_768, "large": 131_072}
@@ -229,7 +228,7 @@ def _cached_share(requests: list[Json]) -> float:
     prompts, cached = [prompt(request) for request in requests], 0
     for index, text in enumerate(prompts):
         slots = prompts[max(0, index - CACHE_SLOTS) : index]
-        cached += max((len(commonprefix([text, slot])) for slot in slots), default=0)  # noqa: RUF071
+        cached += max((common_prefix_length(text, slot) for slot in slots), default=0)
     return cached / max(1, sum(map(len, prompts)))
 
 

@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from os.path import commonprefix
 from typing import Any
 
 from aiohttp import ClientSession, web
@@ -25,6 +24,11 @@ Json = dict[str, Any]
 Step = Json | threading.Event | bytes
 """A chunk, an event to wait for, or raw bytes."""
 KEY = "the-key-of-the-model"
+
+
+def common_prefix_length(one: str, other: str) -> int:
+    differences = (at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b)
+    return next(differences, min(len(one), len(other)))
 
 
 def chunk(delta: Json, reason: str | None = None) -> Json:
@@ -111,7 +115,7 @@ class Model:
         play = self.plays.popleft() if self.plays else answer(body)
         if isinstance(play, tuple):
             return web.json_response(play[1], status=play[0])
-        cached, self._cached = len(commonprefix([prompt, self._cached])) // 3, prompt  # noqa: RUF071
+        cached, self._cached = common_prefix_length(prompt, self._cached) // 3, prompt
         usage = {"prompt_tokens": tokens, "completion_tokens": 5}
         usage |= {"prompt_tokens_details": {"cached_tokens": cached}}  # type: ignore[dict-item]
         if not self.real_url:

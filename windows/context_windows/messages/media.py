@@ -212,9 +212,9 @@ def _standard_base64(data: str) -> str:
     padding = data.encode().translate(None, _ALPHABET).decode()
     if len(data) % 4 == 0 and padding in ("", "=", "==") and data.endswith(padding):
         return data  # Ten times faster than decoding it.
-    plain = re.sub(r"[\s=]", "", data)
+    plain = re.sub(r"[\s=]", "", data).replace("-", "+").replace("_", "/")
     try:
-        return b64encode(b64decode(plain + "=" * (-len(plain) % 4), b"-_", True)).decode()
+        return b64encode(b64decode(plain + "=" * (-len(plain) % 4), validate=True)).decode()
     except ValueError:
         return ""
 

@@ -136,7 +136,8 @@ def _decoded(value: Any, name: str = "") -> Any:
         if _REFERENCE.fullmatch(value):
             return value
         with suppress(ValueError):
-            return b64decode(value + "==", b"-_")
+            # Either alphabet may come. Python 3.15 deprecates "+" and "/" beside `altchars`.
+            return b64decode(value.replace("-", "+").replace("_", "/") + "==")
     return value
 
 

@@ -35,8 +35,8 @@ class OnnxModel:
             from tokenizers import Tokenizer, Truncation
         except ImportError:
             raise LoadError(
-                "A local model needs `pip install onnxruntime tokenizers huggingface-hub`. For an"
-                " endpoint, set `embeddings_url`."
+                "A local model needs `pip install onnxruntime tokenizers huggingface-hub`, and a"
+                " Python that onnxruntime supports. For an endpoint, set `embeddings_url`."
             ) from None
         is_cached = _find(name, *GRAPHS, may_download=False) is not None
         graph, vocabulary = _find(name, *GRAPHS), _find(name, "tokenizer.json")

@@ -541,5 +541,6 @@ def with_bytes(value: Any, name: str = "") -> Any:
         return [with_bytes(each) for each in value]
     if name in ("bytes", "redactedContent") and isinstance(value, str):
         with suppress(ValueError):
-            return b64decode(value + "==", b"-_")
+            # Either alphabet may come. Python 3.15 deprecates "+" and "/" beside `altchars`.
+            return b64decode(value.replace("-", "+").replace("_", "/") + "==")
     return value
