@@ -1,5 +1,5 @@
 site_name: Context Store
-site_description: Durable conversation histories and token-budgeted windows for LLM apps, over HTTP
+site_description: The backend for an AI chat, with whole histories, live answers, and windows that fit the model
 docs_dir: docs
 site_dir: site
 use_directory_urls: false
@@ -32,21 +32,43 @@ markdown_extensions:
       check_paths: true
 nav:
   - Overview: index.md
-  - Using it:
+  - Get started:
       - Quick start: using/quickstart.md
-      - The library: using/library.md
-      - Console: using/console.md
+      - TypeScript client: clients/typescript.md
+      - Python client: clients/python.md
+  - Build a chat:
+      - A whole chat product: using/chat.md
       - Windows: using/windows.md
+      - The default window: using/agents.md
+      - Policies: using/policies.md
       - Formats: using/formats.md
       - Self-hosted models: using/self-hosted.md
-      - The gateway: using/gateway.md
-      - Policies: using/policies.md
-      - A whole chat product: using/chat.md
       - Search and memory: using/memory.md
-      - The default window: using/agents.md
-      - Python client: clients/python.md
-      - TypeScript client: clients/typescript.md
       - Frameworks: clients/frameworks.md
+      - Console: using/console.md
+  - Run a cluster:
+      - Kubernetes: operating/kubernetes.md
+      - Cluster: operating/cluster.md
+      - One machine: operating/one-machine.md
+      - Operations: operating/operations.md
+      - Security: operating/security.md
+      - Tenants and keys: operating/tenants.md
+      - Privacy: operating/privacy.md
+      - Sizing: operating/sizing.md
+      - Files: operating/files.md
+      - Embeddings: operating/embeddings.md
+      - Backups: operating/backups.md
+      - Archive: operating/archive.md
+      - Monitoring: operating/monitoring.md
+      - Troubleshooting: operating/troubleshooting.md
+  - Without a server:
+      - The library: using/library.md
+      - The gateway: using/gateway.md
+  - Promises and figures:
+      - Promises: promises.md
+      - Figures: figures.md
+      - Compared with a table in Postgres: figures/report.md
+      - Recall, compared with memory libraries: figures/recall.md
   - HTTP API:
       - Overview: api/index.md
       - Contexts: api/contexts.md
@@ -58,30 +80,11 @@ nav:
       - Streams: api/streams.md
       - Exports and erasures: api/privacy.md
       - Keys, usage and health: api/node.md
-  - Operating it:
-      - One machine: operating/one-machine.md
-      - Operations: operating/operations.md
-      - Security: operating/security.md
-      - Tenants and keys: operating/tenants.md
-      - Privacy: operating/privacy.md
-      - Cluster: operating/cluster.md
-      - Kubernetes: operating/kubernetes.md
-      - Sizing: operating/sizing.md
-      - Files: operating/files.md
-      - Embeddings: operating/embeddings.md
-      - Backups: operating/backups.md
-      - Archive: operating/archive.md
-      - Monitoring: operating/monitoring.md
-      - Troubleshooting: operating/troubleshooting.md
   - Reference:
       - Settings: reference/settings.md
       - Command line: reference/cli.md
       - Log events: reference/events.md
       - Resources: reference/resources.md
-      - Promises: promises.md
-      - Figures: figures.md
-      - Compared with a table in Postgres: figures/report.md
-      - Recall, compared with memory libraries: figures/recall.md
       - Changelog: changelog.md
   - Internals:
       - Architecture: internals/architecture.md

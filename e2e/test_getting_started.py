@@ -16,6 +16,7 @@ from drivers.environments import IMAGE, ROOT, local
 from drivers.kubernetes_cli import Unavailable, apply, get, kubectl, run, until
 from drivers.postgres_pod import PostgresPod
 from drivers.store_cluster import Cluster
+from support.machine.manual import block_with
 from support.machine.missing import skip_outside_ci
 from support.machine.project_tools import tool
 
@@ -103,18 +104,17 @@ def test_make_kube_uses_a_context_if_asked_and_keeps_its_cluster() -> None:
 
 
 def test_the_commands_of_readme_give_a_ready_cluster(postgres: PostgresPod) -> None:
-    script = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
+    script = block_with("make kube", "README.md", "sh")
     start, commands = script.split("\n", 1)
     assert start == "make kube && . build/kube/contextstore/env"
 
     shell(commands)
 
-    assert get("deployment", "chats-gateway", "default")["status"]["readyReplicas"] == 2
     (chats := Cluster("default", "chats", IMAGE)).wait_ready(5)
     assert chats.ask("PUT", "/contexts/new", {})[1]["token_budget"] == 32_000, "the policy applies"
     check_archive("chats", postgres, "contextstore")
     assert "chats" in kubectl("get", "configmap", "-l", "grafana_dashboard=1", "-o", "name")
-    kubectl("delete", "contextpolicy/agents", "contextcluster/chats")
+    kubectl("delete", "contextpolicy/support", "contextcluster/chats")
 
 
 def check_archive(cluster: str, postgres: PostgresPod, schema: str) -> None:

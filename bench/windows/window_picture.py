@@ -1,4 +1,4 @@
-"""Draws a conversation and its window for the model, as an SVG for README.
+"""Draws a conversation and its window for the model, as an SVG for the manual.
 
     python bench/windows/window_picture.py DATA PICTURE [--conversation 4 --budget 4000]
 

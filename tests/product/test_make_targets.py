@@ -8,13 +8,17 @@ import os
 import re
 import shutil
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
+import httpx
 import pytest
 
 from support.api.cluster_calls import send
 from support.machine.missing import skip_outside_ci
+from support.machine.ports import free_port
 from support.machine.project_tools import tool
+from support.machine.waiting import wait_until
 from support.nodes.processes import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -59,6 +63,28 @@ def test_make_run_starts_a_node_that_keeps_its_data(clone: Path) -> None:
             url = f"{node.url}/v1/contexts/hello/messages?create=true"
             assert send(url, "POST", {"message": {"role": "user", "content": "Hi"}})["seq"] == seq
             node.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.install
+def test_make_chat_serves_a_page_from_its_node(clone: Path) -> None:
+    page_port, port = free_port(), free_port()
+    settings = {
+        "PORT": str(page_port),
+        "CONTEXTSTORE_PORT": str(port),
+        "CONTEXTSTORE_URL": f"http://127.0.0.1:{port}",
+        "NEXT_TELEMETRY_DISABLED": "1",
+    }
+    with running_process(["make", "chat"], cwd=clone, ready=False, **settings) as app:
+
+        def shows_a_chat() -> bool:
+            assert app.process.poll() is None, "".join(app.said + app.errors)
+            with suppress(httpx.TransportError):
+                page = httpx.get(f"http://localhost:{page_port}", follow_redirects=True)
+                return page.is_success and "New chat" in page.text
+            return False
+
+        wait_until(shows_a_chat, "the chat's page", 1200)
 
 
 @pytest.mark.slow

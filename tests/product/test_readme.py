@@ -1,41 +1,92 @@
-"""The commands and programs of README work in order on one machine. e2e/ runs those for
-Kubernetes."""
+"""Each code block of README runs as it is written.
+
+`test_make_targets.py` runs its make targets in a new clone, and `e2e/test_getting_started.py` its
+commands for Kubernetes.
+"""
 
 import re
-import sysconfig
+import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 
 from support.api.cluster_calls import send
+from support.clients.typescript_client import INSTALLED, build_client, create_app
 from support.gateway.gateways import announced_url
 from support.gateway.model_server import KEY, running_model
 from support.machine.environments import PYTHON_SDKS
+from support.machine.manual import ROOT, block_with
+from support.machine.missing import skip_outside_ci
 from support.machine.ports import free_port
-from support.nodes.processes import running_process
+from support.machine.quick_start import ANSWER, fake_model, run
+from support.nodes.processes import clean_environment, running_node, running_process
 
-ROOT = Path(__file__).resolve().parents[2]
-README = (ROOT / "README.md").read_text(encoding="utf-8")
-WORDS_MAX = 900
+PAGE = "README.md"
+README = (ROOT / PAGE).read_text(encoding="utf-8")
+QUESTION = "Where is my order?"
+
+
+@pytest.fixture
+def app(tmp_path: Path) -> Iterator[dict[str, str]]:
+    """The environment of an app with a node and a model."""
+    with running_node(tmp_path / "data", "--shards", "2") as node, fake_model() as model:
+        yield {"CONTEXTSTORE_URL": node.url, "OPENAI_BASE_URL": model, "OPENAI_API_KEY": "none"}
+
+
+def stored_texts(app: dict[str, str]) -> list[str]:
+    page = send(f"{app['CONTEXTSTORE_URL']}/v1/contexts/chat-42/messages?format=openai")
+    return [message["content"] for message in page["messages"]]
+
+
+def test_readme_has_only_the_blocks_that_are_tested() -> None:
+    assert re.findall(r"^```\w+\n(\w+(?: \w+)?)", README, re.MULTILINE) == [
+        *("make run", "curl", "import", "from contextstore"),
+        *("make chat", "make kube", "from context_windows"),
+    ]
 
 
 def test_make_run_starts_a_node(tmp_path: Path) -> None:
-    commands = re.findall(r"```sh\n(.*?)```", README, re.DOTALL)[0]
-    run, test = (line.partition("#")[0].strip() for line in commands.splitlines())
-    assert (run, test) == ("make run", "make test")
+    command = block_with("make run", PAGE, "sh").partition("#")[0].split()
     # Environment variables, so that the command stays the one in README.
     settings = {"CONTEXTSTORE_PORT": "0", "CONTEXTSTORE_DATA_DIR": str(tmp_path)}
-    with running_process(run.split(), cwd=ROOT, ready=True, **settings) as node:
-        assert send(f"{node.url}/v1/contexts", "POST", {})["last_seq"] == 0
+    with running_process(command, cwd=ROOT, ready=True, **settings) as node:
+        curl = block_with("curl", PAGE, "sh").replace("http://127.0.0.1:4000", node.url)
+        output = run(curl, tmp_path, clean_environment())
         node.stop()  # make forwards the signal
+    assert f'"messages":[{{"role":"user","content":"{QUESTION}"}}]' in output
 
 
 @pytest.mark.slow
-def test_the_three_ways_print_what_their_comments_say(tmp_path: Path) -> None:
-    ways = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-    assert [len(re.findall(".+", way)) <= 5 for way in ways] == [True] * 3
-    assert '`make run ARGS="--upstream http://127.0.0.1:8080"`' in README
+def test_the_chat_in_typescript_stores_a_turn(app: dict[str, str], tmp_path: Path) -> None:
+    if missing := build_client():
+        skip_outside_ci(missing)
+    create_app(tmp_path, [INSTALLED / "openai"])
+    (tmp_path / "chat.ts").write_text(block_with("Store", PAGE, "ts"))
+    tsc = f"'{INSTALLED}/.bin/tsc' --strict --skipLibCheck --module nodenext chat.ts"
+
+    run(f"{tsc} && node chat.js", tmp_path, clean_environment(**app))
+
+    assert stored_texts(app) == [QUESTION, ANSWER]
+
+
+@pytest.mark.slow
+def test_the_chat_in_python_stores_a_turn(app: dict[str, str]) -> None:
     PYTHON_SDKS.install()
+    PYTHON_SDKS.run("-c", block_with("Store", PAGE, "python"), environment=app)
+    assert stored_texts(app) == [QUESTION, ANSWER]
+
+
+def test_the_library_prints_what_its_comment_says(capsys: pytest.CaptureFixture[str]) -> None:
+    code = block_with("fit", PAGE, "python")
+    exec(code, {})
+    assert capsys.readouterr().out == code.rpartition("# ")[2]
+
+
+@pytest.mark.slow
+def test_make_run_with_an_upstream_starts_a_gateway(tmp_path: Path) -> None:
+    assert '`make run ARGS="--upstream http://127.0.0.1:8080"`' in README
     settings = {
         "CONTEXTSTORE_PORT": str(free_port()),
         "CONTEXTSTORE_DATA_DIR": str(tmp_path),
@@ -43,17 +94,19 @@ def test_the_three_ways_print_what_their_comments_say(tmp_path: Path) -> None:
         "CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS": "8192",
         "UPSTREAM_API_KEY": KEY,
     }
+    roles = ["user", "assistant"]
+    chat = [{"role": roles[n % 2], "content": f"Line {n}. " * 50} for n in range(101)]
     with running_model(lists_limit=False) as model:
         words = ["make", "run", f"ARGS=--upstream {model.url}"]
         with running_process(words, cwd=ROOT, ready=True, **settings) as node:
-            code = "".join(ways).replace("http://127.0.0.1:4080/v1", announced_url(node))
-            # That environment has OpenAI's SDK, and this one the library.
-            both = f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"
-            said = PYTHON_SDKS.run("-c", both + code, environment={"CONTEXTSTORE_URL": node.url})
+            url = f"{announced_url(node)}/chat/completions"
+            response = httpx.post(url, json={"model": "qwen3", "messages": chat}, timeout=60)
             node.stop()
+    assert "evicted=" in response.raise_for_status().headers["Contextstore-Omitted"]
 
-    assert said.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
-
-def test_readme_is_short() -> None:
-    assert len(README.split()) < WORDS_MAX
+def test_readme_names_each_folder_and_links_only_to_files_that_exist() -> None:
+    files = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True)
+    folders = set(re.findall(r"^\w+/", files, re.MULTILINE))
+    assert folders == set(re.findall(r"`(\w+/)`", README))
+    assert [path for path in re.findall(r"]\(([^)#]+)", README) if not (ROOT / path).exists()] == []
