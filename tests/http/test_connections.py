@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import re
+import resource
 from contextlib import suppress
 
 import msgspec
@@ -268,7 +269,7 @@ async def test_s2_an_idle_connection_is_found_among_many_older_busy_ones() -> No
 def test_the_connection_limit_leaves_open_files_for_the_databases() -> None:
     assert connections_within(1024, shards=32) == 1024 - 256
     assert connections_within(1024, shards=1024) == CONNECTIONS_MIN
-    assert connections_within(-1, shards=32) > 1_000_000, "no limit"
+    assert connections_within(resource.RLIM_INFINITY, shards=32) > 1_000_000, "no limit"
 
 
 async def test_data_after_a_declined_upgrade_does_not_block_the_connection() -> None:

@@ -22,6 +22,10 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now_s
 
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        # Threads end in real time, so the timeout that newer Pythons pass would expire at once.
+        await super().shutdown_default_executor()
+
     def _run_once(self) -> None:
         # Private attributes of asyncio, unchanged since 3.4: `_ready` has the callbacks that are
         # due, `_scheduled` is a heap of timers.
