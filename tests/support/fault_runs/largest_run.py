@@ -35,7 +35,8 @@ from support.fault_runs.largest_requests import Case, LargestRequests, Request
 from support.fault_runs.machines import Machine, logs_on_error
 from support.machine.cgroups import memory_limited
 
-STALL_S_MAX = 0.25
+STALL_S_MAX = 1.0
+"""A stall of this length could cause an election. Shorter ones are only reported."""
 PROBE_S = 0.02
 """Pause between two small requests, and so the most by which a stall is measured too short."""
 KEY, OTHER_KEY = "cs_large_" + "a" * 43, "cs_small_" + "b" * 43
@@ -66,7 +67,7 @@ class Row:
 
     @property
     def has_stalled(self) -> bool:
-        return max(self.stalls_s) > STALL_S_MAX
+        return max(self.stalls_s) >= STALL_S_MAX
 
     @property
     def is_clean(self) -> bool:
