@@ -65,7 +65,7 @@ TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 test: $(VENV)/.tests ## Run the tests, in three to six minutes (ARGS="tests/contexts -k pins")
 	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
-e2e: setup ## Test the operator on a local Kubernetes (hours; with more cores ARGS="-n 3 --dist loadfile" uses three; ARGS="-m core" runs only the part of CI)
+e2e: setup ## Test the operator on a local Kubernetes (hours; with more cores ARGS="-n 3 --dist loadfile" uses three; ARGS="-m core" runs the most important)
 	cd e2e && ../$(BIN)/python -m pytest -c pytest.ini $(ARGS)
 
 lint: setup ## Check format, types, layers, locks, workflows and the Rust crate

@@ -89,7 +89,7 @@ nav:
   - Internals:
       - Architecture: internals/architecture.md
       - Rules by number: internals/rules.md
-      - Fault tests: internals/testing.md
+      - Testing: internals/testing.md
       - Design:
           - Overview: design/index.md
           - Windows: design/windows.md

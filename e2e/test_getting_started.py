@@ -20,7 +20,7 @@ from support.machine.manual import block_with
 from support.machine.missing import skip_outside_ci
 from support.machine.project_tools import tool
 
-pytestmark = pytest.mark.install
+pytestmark = pytest.mark.full
 
 NAME = "getting-started"
 EXAMPLES = ROOT / "examples/kubernetes"

@@ -19,7 +19,7 @@ concurrency:
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 180 || 80 }}
+    timeout-minutes: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 240 || 50 }}
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
@@ -33,8 +33,8 @@ jobs:
             ~/.npm
           key: checks-${{ hashFiles('**/*.lock', '**/package-lock.json') }}
           restore-keys: checks-
-      # Weekly and for releases, the product is also installed from nothing.
-      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--install' || '' }}
+      # Weekly and for releases, all stages run.
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--full' || '' }}
 
   coverage:
     runs-on: ubuntu-24.04

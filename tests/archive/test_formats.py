@@ -55,7 +55,7 @@ def own(messages: list[dict[str, Any]], format: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.slow
-@pytest.mark.weekly
+@pytest.mark.full
 def test_w7_messages_are_equal_on_followers_after_restarts_and_from_the_archive(
     dsn: str, tmp_path: Path
 ) -> None:

@@ -78,7 +78,7 @@ def big(dsn: str, tmp_path: Path) -> tuple[str, dict[str, bytes]]:
 
 
 @pytest.mark.slow
-@pytest.mark.weekly
+@pytest.mark.full
 def test_a_restore_that_is_killed_can_be_resumed(
     big: tuple[str, dict[str, bytes]], node: RunningNode
 ) -> None:

@@ -19,7 +19,7 @@ def test_s2_every_route_has_a_largest_form() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.weekly
+@pytest.mark.full
 def test_s2_a_node_with_256_mib_survives_bursts_of_different_kinds_in_a_row() -> None:
     """What one burst leaves in memory must not be missing for the next."""
     names = [

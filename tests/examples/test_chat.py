@@ -14,7 +14,7 @@ CHAT = Path(__file__).resolve().parents[2] / "examples/chat-nextjs"
 @pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.timeout(2400)
-@pytest.mark.weekly
+@pytest.mark.full
 def test_people_can_chat() -> None:
     """Its journeys: each feature with a reload in the middle, a second user, failed sends, and a
     node that dies."""

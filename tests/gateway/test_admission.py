@@ -448,7 +448,7 @@ def test_27_screenshots_arrive_with_the_default_memory() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.weekly
+@pytest.mark.full
 def test_a_gateway_with_256_mib_answers_bursts_of_its_largest_requests(tmp_path: Path) -> None:
     """A short run of `make faults NAME=largest ARGS=gateway`."""
 

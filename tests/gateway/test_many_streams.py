@@ -55,7 +55,7 @@ def idle_callers(gateway: Gateway, model: Model, reader: str, writer: str) -> It
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("front", ["chat", "unstored"])
-@pytest.mark.weekly
+@pytest.mark.full
 def test_s8_300_long_chats_stream_at_once_beside_idle_keys(tmp_path: Path, front: str):
     async def read_all(gateway: Gateway) -> None:
         path, have_begun = "/chat/completions" if front == "chat" else "/responses", set[int]()

@@ -103,7 +103,7 @@ def check_long_chat(model: Model, store: Store, url: str, key: str, *words: str)
 
 
 @pytest.mark.parametrize(("framework", "mode"), FRAMEWORKS + OTHER_MODES)
-@pytest.mark.weekly
+@pytest.mark.full
 def test_a_framework_holds_a_long_chat(
     node: RunningNode, keys: dict[str, str], store: Store, framework: str, mode: str
 ):
@@ -113,7 +113,7 @@ def test_a_framework_holds_a_long_chat(
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("framework", "mode"), FRAMEWORKS[: 1 if EFFORT < 1 else None])
-@pytest.mark.weekly
+@pytest.mark.full
 def test_a_framework_holds_a_long_chat_with_a_real_model(
     node: RunningNode, keys: dict[str, str], store: Store, framework: str, mode: str
 ):

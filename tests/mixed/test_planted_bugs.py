@@ -76,7 +76,7 @@ BUGS = {
 
 
 @pytest.mark.parametrize("name", BUGS)
-@pytest.mark.install
+@pytest.mark.full
 def test_the_mixed_test_finds_a_planted_bug(name: str) -> None:
     planted = subprocess.run(
         [sys.executable, __file__, name],

@@ -58,7 +58,7 @@ def test_a_program_with_another_hash_is_not_installed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> None:
     clone, path = tmp_path / "a clone", tmp_path / "bin"
     tool("dist").copy_source(clone)
@@ -86,7 +86,7 @@ def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 @pytest.mark.parametrize("program", [each.program for each in OTHER_PYTHONS])
 def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: str) -> None:
     def run(*words: str | Path) -> None:
@@ -109,7 +109,7 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
     """e2e/test_getting_started.py installs the chart and install.yaml."""
     image = "registry.example:5000/store:1.0"

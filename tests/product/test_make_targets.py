@@ -1,7 +1,7 @@
 """Each make target that README names works in a new clone, with only its own set-up.
 
 `make test` is the exception: `.ci/run` begins with it. The others are tested only by
-`.ci/run --install`.
+`.ci/run install`.
 """
 
 import os
@@ -55,7 +55,7 @@ def test_every_target_of_readme_has_a_test() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_run_starts_a_node_that_keeps_its_data(clone: Path) -> None:
     make(clone, "run", "ARGS=--help")  # The build may take longer than a start is allowed to.
     for seq in (1, 2):
@@ -66,7 +66,7 @@ def test_make_run_starts_a_node_that_keeps_its_data(clone: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_chat_serves_a_page_from_its_node(clone: Path) -> None:
     page_port, port = free_port(), free_port()
     settings = {
@@ -88,27 +88,27 @@ def test_make_chat_serves_a_page_from_its_node(clone: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_kube_gets_as_far_as_the_start_of_kubernetes(clone: Path) -> None:
     """e2e/test_getting_started.py goes all the way."""
     assert "The programs are ready" in make(clone, "kube", "ARGS=--prepare")
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_demo_compares_the_windows(clone: Path) -> None:
     assert "keep the newest half" in make(clone, "demo", SAMPLE, "ARGS=--budget 1200")
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_demo_says_that_its_sample_is_made_up_if_the_download_fails(clone: Path) -> None:
     make(clone, "demo", SAMPLE, "ARGS=--budget 1200")  # Installing needs the network.
     assert "THIS SAMPLE IS MADE UP" in make(clone, "demo", "https_proxy=http://127.0.0.1:1")
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_make_bench_compares_a_step(clone: Path) -> None:
     options = "ARGS=--sizes 7k --formats openai --turns 1 --seconds 0.2"
     assert "× the table" in make(clone, "bench", "NAME=step", SAMPLE, options)

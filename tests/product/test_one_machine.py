@@ -29,7 +29,7 @@ from support.nodes.processes import clean_environment, running_node
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.install,
+    pytest.mark.full,
     pytest.mark.timeout(2400),
     pytest.mark.skipif(os.geteuid() != 0, reason="systemd and Podman need root"),
 ]
@@ -68,7 +68,7 @@ network_backend = "netavark"
 @pytest.fixture(scope="module")
 def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not all(map(shutil.which, ("systemctl", "podman", "buildah", "mmdebstrap"))):
-        skip_outside_ci("systemd or Podman is missing: `.ci/run --install` installs them")
+        skip_outside_ci("systemd or Podman is missing: `.ci/run install` installs them")
     tool("programs").provide("rust", "compose")
     tool("dist").copy_source(folder := tmp_path_factory.mktemp("clone"))
     for file in folder.glob("node/native/**/*"):

@@ -34,7 +34,7 @@ def python(request: pytest.FixtureRequest) -> Environment:
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_files_formats_and_identifiers_work(python: Environment) -> None:
     tests = [ROOT / "tests" / name for name in READING_TEXT]
     options = ["-q", "-m", "not slow", "-p", "no:cacheprovider"]
@@ -42,7 +42,7 @@ def test_files_formats_and_identifiers_work(python: Environment) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 def test_w5_replicas_with_different_pythons_agree(python: Environment) -> None:
     assert python.run("-m", "support.contexts.digests").splitlines() == list(digests())
 

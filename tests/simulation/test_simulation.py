@@ -47,7 +47,7 @@ def test_no_rule_is_violated_and_a_seed_gives_the_same_run_twice(first: int) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.weekly
+@pytest.mark.full
 def test_s4_no_rule_is_violated_while_nodes_are_upgraded_and_downgraded() -> None:
     """W5, S4: the state machines of the two versions differ, and the administrator tries to end the
     upgrade at any time, also too early."""

@@ -19,7 +19,7 @@ FRAMEWORKS = ("agents", "anthropic", "langchain", "langchain_core", "openai", "p
 
 
 @pytest.mark.slow
-@pytest.mark.install
+@pytest.mark.full
 @pytest.mark.timeout(2400)
 @pytest.mark.parametrize("recipe", sorted({run.name.rpartition("/")[0] for run in RUNS}))
 def test_a_middleware_holds_with_only_its_framework_installed(recipe: str, tmp_path: Path) -> None:

@@ -13,6 +13,20 @@ from support.ways_in.recipes import Run, Variant, all_runs
 
 RUNS = all_runs()
 TESTED = [run for run in RUNS.values() if not run.recipe.for_comparison]
+IN_EVERY_RUN = [
+    RUNS[name]
+    for name in (
+        "ai_sdk/respond/claude",
+        "gateway/chat_completions/gpt",
+        "langchain/middleware/claude",
+        "library/loop/gpt",
+        "openai_agents/middleware/gpt",
+        "pydantic_ai/store/claude",
+        "python_client/streamed/claude",
+        "typescript_client/turn/gpt",
+    )
+]
+"""The recipes whose long run is part of a plain `.ci/run`."""
 
 
 class RecipeFailed(Exception):
@@ -34,6 +48,8 @@ def full(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
 def case(run: Run) -> object:
     fails = run.variant.fails
     marks = [pytest.mark.xfail(reason=fails, raises=RecipeFailed)] if fails else []
+    if run not in IN_EVERY_RUN:
+        marks.append(pytest.mark.full)
     return pytest.param(run, id=run.name, marks=marks)
 
 
