@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 240 || 50 }}
     steps:
       - uses: actions/checkout@v5
-        with: {persist-credentials: false}
+        with: {persist-credentials: false, fetch-depth: 0} # The upgrade tests build old commits.
       - uses: actions/setup-python@v6
         with: {python-version: "3.11"}
       - uses: actions/cache@v4

@@ -26,11 +26,11 @@ from context_node.base.config.settings import HttpLimits
 from context_node.http.schema.parsing import read_message
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import (
+    NEWEST_RULES,
     AppendMessages,
     Defaults,
     PolicySpec,
     PutConfig,
-    Rules,
 )
 from context_windows.compaction.plan import Strategy
 from context_windows.messages.compression import Compression
@@ -163,7 +163,7 @@ def replay(
 ) -> Score:
     served = sent = cached = 0
     for history, needed in zip(histories, needs, strict=True):
-        machine, rules = Machine(), Rules()
+        machine, rules = Machine(), NEWEST_RULES
         machine.apply(1, PutConfig("c", 0, rules, Defaults(), budget, policy=spec))
         before: list[Item] = []
         for position, message in enumerate(history):

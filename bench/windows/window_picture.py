@@ -17,7 +17,13 @@ from pathlib import Path
 from typing import Any
 
 from context_node.state.apply.machine import Machine
-from context_node.state.shard.commands import AppendMessages, Defaults, PolicySpec, PutConfig, Rules
+from context_node.state.shard.commands import (
+    NEWEST_RULES,
+    AppendMessages,
+    Defaults,
+    PolicySpec,
+    PutConfig,
+)
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.tokens import count_parts
@@ -107,11 +113,11 @@ def seqs_in_window(prepared_messages: Sequence[PreparedMessage], budget: int) ->
     machine.apply(
         1,
         PutConfig(
-            "c", 1, Rules(), Defaults(token_budget=budget), policy=PolicySpec("last_n", b"{}")
+            "c", 1, NEWEST_RULES, Defaults(token_budget=budget), policy=PolicySpec("last_n", b"{}")
         ),
     )
     for index, message in enumerate(prepared_messages, 2):
-        machine.apply(index, AppendMessages("c", 1, Rules(), (message,)))
+        machine.apply(index, AppendMessages("c", 1, NEWEST_RULES, (message,)))
     return {item.seq for item in machine.contexts["c"].window.items if type(item) is MessageItem}
 
 

@@ -18,10 +18,10 @@ from context_node.jobs.backup.pages import Origin
 from context_node.raft import ConfState
 from context_node.state.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
 from context_node.state.shard.commands import (
+    NEWEST_RULES,
     Archived,
     NoteArchived,
     PatchMetadataCommand,
-    Rules,
     StoredMessage,
 )
 from context_node.state.shard.context import rowid
@@ -29,7 +29,6 @@ from context_node.storage.databases.snapshots import remove_database
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import PAGE_BYTES, connect
-from context_windows.compaction.strategies import REVISION
 from support.api.service_calls import append, history, list_ids, message, message_texts
 from support.backups.restored_nodes import folder, random_step, restore, visible
 from support.disks.backed_up_tables import COPIED_COLUMNS
@@ -106,9 +105,7 @@ def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_
         await append(leader.service, "chat", "on two")
         await other.kill()
         replica = leader.engine.replicas[0]
-        pending = replica.propose(
-            PatchMetadataCommand("chat", 0, Rules(compaction_revision=REVISION), b'{"on":"one"}')
-        )
+        pending = replica.propose(PatchMetadataCommand("chat", 0, NEWEST_RULES, b'{"on":"one"}'))
         await leader.engine.settled()
         await leader.kill()
         assert pending.exception() is not None

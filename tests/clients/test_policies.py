@@ -43,7 +43,12 @@ class Field(NamedTuple):
 
 def server_fields(struct: type[msgspec.Struct]) -> dict[str, Field]:
     fields = msgspec.structs.fields(struct)
-    return {each.encode_name: Field(each.type, each.required) for each in fields}
+    return {each.encode_name: Field(without_unset(each.type), each.required) for each in fields}
+
+
+def without_unset(hint: Any) -> Any:
+    """`UNSET` is no value in JSON. It only tells the server that the field was left out."""
+    return get_args(hint)[0] if get_args(hint)[1:] == (msgspec.UnsetType,) else hint
 
 
 def client_fields(typed_dict: Any) -> dict[str, Field]:

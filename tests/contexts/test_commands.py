@@ -75,7 +75,7 @@ from context_node.state.shard.loads import (
 )
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
-from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_node.state.window.stored_items import encode_info, info_decoder
 from context_windows.formats.reading.usage import TokenUsage
 from context_windows.messages.parts import CALL, TEXT, PartInfo
 from context_windows.preparation.new_messages import NewMessage
@@ -297,7 +297,7 @@ def test_the_bytes_of_an_info_never_change() -> None:
         "98a9617373697374616e7409919e02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c29000c0"
         "c400c40003c2900000"
     )
-    assert info_encoder.encode(info).hex() == expected
+    assert encode_info(info).hex() == expected
     assert info_decoder.decode(bytes.fromhex(expected)) == info
 
 

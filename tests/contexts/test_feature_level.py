@@ -12,10 +12,10 @@ from context_node.state.shard.cluster_state import (
 )
 from context_node.state.shard.commands import (
     NEWEST,
+    NEWEST_RULES,
     SINCE,
     Compare,
     Purge,
-    Rules,
     command_revision,
 )
 
@@ -90,5 +90,5 @@ def test_level_and_revisions_are_stored() -> None:
 
 
 def test_every_command_has_a_revision_that_this_version_understands() -> None:
-    assert {command_revision(Compare(1, "m")), command_revision(Purge("c", 1, Rules()))} == {1}
+    assert {command_revision(Compare(1, "m")), command_revision(Purge("c", 1, NEWEST_RULES))} == {1}
     assert all(1 < revision <= NEWEST for revision in SINCE.values())

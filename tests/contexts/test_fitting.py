@@ -35,7 +35,7 @@ def test_w5_a_window_that_follows_equals_a_new_one(moves: list[Step], budget: in
             context = shard.context(name)
             if context is None:
                 continue
-            plan = replace(shard.machine.live_plan(context, RULES.window_items_max), budget=budget)
+            plan = replace(shard.machine.live_plan(context, RULES), budget=budget)
             fresh = Fitting(context.window, plan)
             known = fittings.get(name)
             if known is None or not known.follow(context.window, plan):

@@ -8,14 +8,15 @@ import pytest
 from context_node.state.api.results import Appended, CommandResult, ErrorResult
 from context_node.state.apply.checks import WAITING_CALLS_MAX
 from context_node.state.apply.machine import Machine
-from context_node.state.shard.commands import AppendMessages, Defaults, Rules
+from context_node.state.shard.commands import NEWEST_RULES, AppendMessages, Defaults, Rules
 from context_node.state.window.fitting import STUCK_MAX, fit
 from context_windows.compaction import plan as compaction
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy
+from context_windows.compaction.revisions import REVISION
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import prepare_message
 
-RULES = Rules()
+RULES = NEWEST_RULES
 
 
 def append(
@@ -86,7 +87,7 @@ def test_s1_a_batch_cannot_exceed_the_limit_of_waiting_calls() -> None:
 
 
 def test_s1_system_messages_above_the_limit_are_refused() -> None:
-    machine, rules = Machine(), Rules(window_items_max=1_200)
+    machine, rules = Machine(), Rules(window_items_max=1_200, compaction_revision=REVISION)
     assert isinstance(append(machine, 1, *[text("system", "x")] * 1_000, rules=rules), Appended)
     assert isinstance(append(machine, 2, *[text("system", "x")] * 300, rules=rules), ErrorResult)
     assert isinstance(append(machine, 3, text("user", "still open"), rules=rules), Appended)

@@ -14,6 +14,7 @@ from context_node.state.shard.commands import (
     Tombstone,
 )
 from context_node.state.shard.context import ContextMeta
+from context_windows.compaction.revisions import REVISION
 from context_windows.window.items import MessageItem
 from context_windows.window.synthetic_items import SummaryItem
 from support.contexts.window_messages import RULES, Message, assistant, prepare_messages, user
@@ -85,7 +86,7 @@ class TestIdempotency:
         }
 
     def test_h4_keys_expire_by_number_and_by_command_time(self, shard: StoredShard) -> None:
-        rules = Rules(keys_max=2, keys_ttl_ms=1_000)
+        rules = Rules(keys_max=2, keys_ttl_ms=1_000, compaction_revision=REVISION)
         shard.put()
         for name in "abc":
             shard.append(user(), key=key(name), rules=rules)
@@ -100,11 +101,11 @@ class TestIdempotency:
         self, shard: StoredShard
     ) -> None:
         shard.put()
-        shard.append(user(), key=key("a"), rules=Rules(keys_max=1))
-        shard.append(user(), key=key("b"), rules=Rules(keys_max=1))
-        assert shard.append(user(), key=key("a"), rules=Rules(keys_max=100))[0] == Appended(
-            3, 3, 3, 10
-        )
+        shard.append(user(), key=key("a"), rules=Rules(keys_max=1, compaction_revision=REVISION))
+        shard.append(user(), key=key("b"), rules=Rules(keys_max=1, compaction_revision=REVISION))
+        assert shard.append(
+            user(), key=key("a"), rules=Rules(keys_max=100, compaction_revision=REVISION)
+        )[0] == Appended(3, 3, 3, 10)
 
     def test_h4_command_time_never_runs_backwards(self, shard: StoredShard) -> None:
         shard.put()
@@ -210,7 +211,7 @@ class TestConfiguration:
             )
         )
         assert meta(shard).metadata == b'{"a":{"c":2,"e":4},"f":[null]}'
-        small = Rules(metadata_bytes_max=40)
+        small = Rules(metadata_bytes_max=40, compaction_revision=REVISION)
         error(
             shard.apply(PatchMetadataCommand("c", shard.at_ms, small, b'{"g":"0123456789"}'))[0],
             "too_large",

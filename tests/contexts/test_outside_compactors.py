@@ -36,7 +36,7 @@ def new_shard(budget: int = 200) -> StoredShard:
 def choose(shard: StoredShard, max_tokens: int = 10) -> Choice | None:
     context = shard.context("c")
     assert context is not None
-    plan = shard.machine.live_plan(context, RULES.window_items_max)
+    plan = shard.machine.live_plan(context, RULES)
     return choose_range(context.window, plan, max_tokens, context.meta.last_seq)
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from context_node.state.shard.commands import NEWEST_RULES
 from context_node.state.window.trials import Stopped, Trial
 from context_windows.compaction.compactors import Webhook
 from context_windows.compaction.plan import Plan, Strategy
@@ -24,7 +25,7 @@ def test_a_replay_ends_with_the_window_of_a_context_with_the_same_settings() -> 
             rewrites.add(shard.window()["rewritten_version"])
     context = whole.context("c")
     assert context is not None
-    plan = replace(shard.machine.live_plan(context, 10_000), budget=200)
+    plan = replace(shard.machine.live_plan(context, NEWEST_RULES), budget=200)
     replay = Trial(context.window.items, plan)
     assert [item.seq for item in replay.window.items] == shard.seqs()
     assert replay.rewrites == len(rewrites - {0})

@@ -1,14 +1,19 @@
-"""Two builds that compact differently have different revisions, so they never share a log (W5)."""
+"""Under the previous release's revision, a model gets the requests that it got from that release.
 
+`tests/releases/test_released_logs.py` checks the same for what replicas store.
+"""
+
+from functools import partial
 from hashlib import sha256
 from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 
-from context_node.cluster.transport import handshake
-from context_windows import fit
-from context_windows.compaction.strategies import REVISION
+import context_windows
+from context_windows.compaction.plan import Plan
+from context_windows.compaction.revisions import OLDEST_REVISION
 
 DIGESTS = {2: "36262a4ec71864b2"}
 """By revision. Add a line for a new revision, and never change a released one."""
@@ -65,7 +70,11 @@ def ui_conversation(seed: int) -> list[dict[str, Any]]:
     return messages
 
 
-def test_w5_a_change_of_any_window_needs_a_new_revision() -> None:
+def test_w5_a_change_of_any_window_needs_a_new_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "context_windows.api.settings.Plan", partial(Plan, revision=OLDEST_REVISION)
+    )
+    fit = partial(context_windows.fit, cache=context_windows.Cache())
     digest = sha256()
     for messages in map(conversation, range(4)):
         for policy in POLICIES:
@@ -76,8 +85,4 @@ def test_w5_a_change_of_any_window_needs_a_new_revision() -> None:
         for end in range(2, len(messages), 2):
             window = fit(messages[:end], model="gpt-4o", budget=800, format="ai-sdk")
             digest.update(msgspec.json.encode(window.messages))
-    assert DIGESTS[REVISION] == digest.hexdigest()[:16], "raise strategies.REVISION"
-
-
-def test_w5_the_handshake_of_nodes_has_the_revision() -> None:
-    assert handshake.VERSION == REVISION
+    assert DIGESTS[OLDEST_REVISION] == digest.hexdigest()[:16], "the change needs a gate"

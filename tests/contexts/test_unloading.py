@@ -24,7 +24,7 @@ def _loaded(shard: StoredShard) -> Context:
 
 
 def _metadata(shard: StoredShard, context: Context) -> WindowMetadata:
-    plan, meta = shard.machine.live_plan(context, RULES.window_items_max), context.meta
+    plan, meta = shard.machine.live_plan(context, RULES), context.meta
     return window_metadata(context.window, plan, version=meta.version, last_seq=meta.last_seq)
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from context_node.state.api.results import Appended
 from context_node.state.shard.commands import Defaults, Rules
+from context_windows.compaction.revisions import REVISION
 from support.contexts.window_messages import (
     Message,
     assistant,
@@ -250,7 +251,7 @@ class TestRatios:
     ) -> None:
         shard.put(strategy="last_n")
         for _ in range(15):
-            shard.append(user(5), rules=Rules(window_items_max=14))
+            shard.append(user(5), rules=Rules(window_items_max=14, compaction_revision=REVISION))
         assert shard.seqs() == list(range(6, 16))
 
 

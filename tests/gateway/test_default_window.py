@@ -5,6 +5,7 @@ import json
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
+from typing import Any
 from uuid import uuid4
 
 import pytest
@@ -49,8 +50,8 @@ def window(roomy: tuple[Gateway, Model], store: Store) -> Window:
     return of
 
 
-def stored(store: Store, history: list[Json]) -> list[Json]:
-    chat = store.context(uuid4().hex, model=MODEL, budget=BUDGET)
+def stored(store: Store, history: list[Json], policy: Any = None) -> list[Json]:
+    chat = store.context(uuid4().hex, model=MODEL, budget=BUDGET, policy=policy)
     for message in history:
         chat.append(message)
     return chat.window("openai").messages
@@ -266,8 +267,9 @@ def test_w14_a_window_is_compacted_early_if_the_cache_has_expired(
     timed = [
         {**each, "inserted_at": at.isoformat()} for each, at in zip(history, times, strict=True)
     ]
-    sent = fit(timed, model=MODEL, budget=BUDGET).messages
-    assert sent == stored(store, timed) and (sent != history) == is_compacted
+    policy: Any = {"strategy": "auto", "config": {"cache_lifetime_s": 300}}
+    sent = fit(timed, model=MODEL, budget=BUDGET, policy=policy).messages
+    assert sent == stored(store, timed, policy) and (sent != history) == is_compacted
 
 
 def with_passing_text(turns: int) -> Iterator[list[Json]]:

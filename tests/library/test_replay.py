@@ -14,14 +14,19 @@ import pytest
 from context_windows import Cache, fit
 from context_windows.api.settings import Arguments, Settings, read_settings
 from context_windows.compaction.history_replay import Replay
-from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.formats.writing.cache_breakpoints import ANTHROPIC, OPENAI, breakpoint_provider
 from context_windows.readers.files import Conversation, open_conversations
 from context_windows.readers.transcripts import AppCompaction
 from context_windows.replay import methods, scores
 from context_windows.replay.methods import AS_IT_RAN, CLEARING, NEWEST_HALF, SUMMARIES
 from context_windows.replay.prices import Prices, Rates, read_prices
-from context_windows.replay.prompt_caches import Block, BlockReader, Input, PromptCache
+from context_windows.replay.prompt_caches import (
+    CACHE_LIFETIME_MS,
+    Block,
+    BlockReader,
+    Input,
+    PromptCache,
+)
 from context_windows.replay.recordings import Recording
 from context_windows.replay.samples import Sample
 from context_windows.window.items import Item, timestamp

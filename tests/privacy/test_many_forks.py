@@ -16,7 +16,7 @@ from context_node.service.privacy import message_erasures
 from context_node.state.api.errors import Unavailable
 from context_node.state.apply import erasures
 from context_node.state.shard.audit import NO_ACTOR
-from context_node.state.shard.commands import EraseMessage, Rules
+from context_node.state.shard.commands import NEWEST_RULES, EraseMessage
 from contextstore import AsyncStore
 from support.api.service_calls import append, history
 from support.nodes.in_process import BY_HAND, served
@@ -96,7 +96,9 @@ async def test_s1_a_log_with_many_erasures_is_applied_in_bounded_memory_and_turn
 
         results = [
             one.node.node.shards.replica_for(fork["id"]).propose(
-                EraseMessage(fork["id"], 1, Rules(), int(fork["incarnation"]), 1, actor=NO_ACTOR)
+                EraseMessage(
+                    fork["id"], 1, NEWEST_RULES, int(fork["incarnation"]), 1, actor=NO_ACTOR
+                )
             )
             for fork in forks
         ]
@@ -146,7 +148,7 @@ async def test_a_fork_during_an_erasure_of_several_entries_has_readable_windows(
         chat, (replica,) = await one.ask("GET", "/contexts/chat"), one.node.node.shards.replicas()
         incarnation, version = int(chat["incarnation"]), chat["version"]
         await replica.propose(
-            EraseMessage("chat", 1, Rules(), incarnation, 1, last_version=version)
+            EraseMessage("chat", 1, NEWEST_RULES, incarnation, 1, last_version=version)
         )
 
         fork = await one.fork("chat")

@@ -9,7 +9,7 @@ from context_node.cluster.replication.audit_log import erasure_counts
 from context_node.service.privacy import expiry
 from context_node.state.api.errors import ContextNotFound
 from context_node.state.api.results import ErrorResult
-from context_node.state.shard.commands import Purge, Rules
+from context_node.state.shard.commands import NEWEST_RULES, Purge
 from context_node.state.shard.retention import HOLD_MS, WATCH_MS
 from support.api.service_calls import append
 from support.nodes.in_process import Served, served
@@ -101,7 +101,7 @@ async def test_an_append_before_the_expiry_in_the_log_keeps_the_context(tmp_path
         await one.chat("chat", "Hello", retention="10min")
         await sweep(one)
         one.clock.now_ms += WATCH_MS
-        purge = Purge("chat", one.clock(), Rules(), if_expired=True)
+        purge = Purge("chat", one.clock(), NEWEST_RULES, if_expired=True)
 
         await append(one.node.service, "chat")
         result = await one.node.node.shards.replica(0).propose(purge)

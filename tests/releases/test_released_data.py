@@ -219,6 +219,21 @@ def test_b6_a_volume_of_another_release_is_refused_and_left_unchanged(
     assert files_in(data) == before
 
 
+def test_h1_b6_a_log_that_needs_older_rules_is_refused_and_left_unchanged(tmp_path: Path) -> None:
+    data = FIRST.unpack("data", tmp_path)
+    for unsynced in data.glob("state/*-wal"):  # A power cut may lose them.
+        unsynced.unlink()
+    before = files_in(data)
+
+    started = run_command("dev", "--data-dir", str(data), "--shards", "2", "--port", "0")
+    rescued = run_command("backup", "create", str(tmp_path / "b"), "--from-data-dir", str(data))
+
+    assert (started.returncode, rescued.returncode) == (2, 2)
+    assert "Start 0.1 on this directory first" in started.stderr.decode()
+    assert "with the release that wrote the data" in rescued.stderr.decode()
+    assert files_in(data) == before
+
+
 @pytest.mark.parametrize(
     ("versions", "writer"),
     [

@@ -10,8 +10,7 @@ import pytest
 from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS, Proposal, Proposals
 from context_node.state.api.errors import OutcomeUnknown
 from context_node.state.api.results import CommandResult
-from context_node.state.shard.commands import Rules, Tombstone
-from context_windows.compaction.strategies import REVISION
+from context_node.state.shard.commands import NEWEST_RULES, Tombstone
 
 ELECTION = 10
 OUTLIVE = OUTLIVE_ELECTIONS * ELECTION
@@ -26,7 +25,7 @@ def run(check: Callable[[], Any]) -> None:
 
 
 def proposal(term: int, size: int = 10) -> Proposal:
-    command = Tombstone("c", 1, Rules(compaction_revision=REVISION))
+    command = Tombstone("c", 1, NEWEST_RULES)
     return Proposal(term, command, size, asyncio.get_running_loop().create_future())
 
 

@@ -14,9 +14,8 @@ import pytest
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.server import health
 from context_node.state.api.errors import OutcomeUnknown, Unavailable, accepted
-from context_node.state.shard.commands import AppendMessages, Defaults, Rules
+from context_node.state.shard.commands import NEWEST_RULES, AppendMessages, Defaults
 from context_node.storage.disk import SMALL_RESERVE_BYTES
-from context_windows.compaction.strategies import REVISION
 from context_windows.preparation.prepared_messages import prepare_message
 from support.api.service_calls import append, list_ids, message
 from support.disks.measured_disks import FilledDisk, watched
@@ -82,9 +81,7 @@ async def append_random(node: NodeLife, context_id: str, size_bytes: int) -> Non
     each = min(size_bytes, 256 << 10)
     texts = [b64encode(os.urandom(each * 3 // 4)).decode() for _ in range(size_bytes // each)]
     messages = tuple(prepare_message(message(text), [1]) for text in texts)
-    command = AppendMessages(
-        context_id, 1, Rules(compaction_revision=REVISION), messages, create=Defaults()
-    )
+    command = AppendMessages(context_id, 1, NEWEST_RULES, messages, create=Defaults())
     accepted(await node.node.shards.replica_for(context_id).propose(command))
 
 

@@ -20,7 +20,7 @@ from context_node.service.windows import rendering, window_reads
 from context_node.service.windows.window_cache import Recounted
 from context_node.service.windows.window_reads import fitted_to_model, may_exceed
 from context_node.state.render import render_window
-from context_node.state.shard.commands import Rules
+from context_node.state.shard.commands import NEWEST_RULES
 from context_windows import formats
 from formats.replays.talks import POLICIES, made_up
 from formats.replays.targets import MODELS
@@ -340,7 +340,7 @@ class Life:
         # A copy, so that the node's window stays folded.
         context = replace(context, window=replace(context.window))
         context.window.recent = context.window.recent[:]
-        source = window_reads.present_view(replica, context, Rules().window_items_max).copy()
+        source = window_reads.present_view(replica, context, NEWEST_RULES).copy()
         if budget_tokens is not None or replica.machine.follows_newer_policy(context):
             source, _ = await window_reads.fitted(source, budget_tokens, None)
         if model is not None and may_exceed(source, model):

@@ -71,8 +71,8 @@ class AutoConfig(StrategyConfig, total=False):
     whole. `identifiers` is true by default."""
 
     cache_lifetime_s: int
-    """After a longer pause between two messages, the window is compacted early. The default is 300,
-    and 0 turns that off."""
+    """After a longer pause between two messages, the window is compacted early. This is off by
+    default; 300 suits a coding agent."""
     exclude_tools: list[str]
     """Names of tools whose results stay, such as one that loads a skill."""
 

@@ -57,7 +57,7 @@ export interface StrategyConfig {
  * `identifiers` is true by default.
  */
 export interface AutoConfig extends StrategyConfig {
-  /** After a longer pause, the window is compacted early. The default is 300; 0 turns that off. */
+  /** After a longer pause, the window is compacted early. Off by default; 300 suits coding agents. */
   cache_lifetime_s?: number;
   /** Names of tools whose results stay, such as one that loads a skill. */
   exclude_tools?: readonly string[];

@@ -292,6 +292,7 @@ class Node:
             bucket=options.bucket,
             worker=self._maintenance_worker,
             cluster_id=lambda: self.store.cluster_id,
+            level=self._level,
             now_ms=self.clock.now_ms,
             random_bytes=self._random_bytes,
         )

@@ -26,7 +26,7 @@ from context_node.service.preparation import defaults_for
 from context_node.state.shard.commands import NEWEST, Defaults, Rules
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
-from context_windows.compaction.strategies import REVISION
+from context_windows.compaction.revisions import REVISION
 
 RESERVED_BYTES = 256 * MIB
 """Memory that is no cache: the code, all vocabularies, the log and changes that await a flush."""

@@ -100,12 +100,13 @@ class Service:
         has_archive: bool,
         worker: Worker,
         cluster_id: Callable[[], str],
+        level: Callable[[], int],
         now_ms: Callable[[], int],
         random_bytes: Callable[[int], bytes],
         bucket: Destination | None,
     ) -> None:
         """`router` is None without a cluster, and `bucket` without an object storage of files."""
-        loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
+        loader = WindowLoader(histories, preparer.recount, rules)
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )
@@ -225,6 +226,7 @@ class Service:
             files=self.files,
             worker=worker,
             cluster_id=cluster_id,
+            level=level,
         )
         self.forks = Forks(
             **common, loads=self.loads, files=self.files, loader=loader, random_bytes=random_bytes

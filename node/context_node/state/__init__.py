@@ -5,7 +5,7 @@ Every replica applies the same commands in the order of the log and ends with th
     machine = Machine()
     hello = NewMessage("user", [{"type": "text", "text": "Hello"}])
     message = prepare_message(hello, part_tokens=[1])
-    command = AppendMessages("chat-1", at_ms, Rules(), (message,), create=Defaults())
+    command = AppendMessages("chat-1", at_ms, NEWEST_RULES, (message,), create=Defaults())
     result, event = machine.apply(index, command)
 
 Each layer imports only from itself and from those below it:

@@ -12,6 +12,7 @@ import re
 from collections.abc import Collection
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from context_node.state.apply.machine import Machine
@@ -25,6 +26,7 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import IDENTITY_SUFFIX, MemberIdentity, read_identity
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
 from context_node.storage.sqlite import CACHE_BYTES_MIN, MARK_SUFFIX
+from context_node.storage.unapplied_entries import check_unapplied_entries
 
 logger = logging.getLogger("contextstore.node")
 
@@ -64,7 +66,8 @@ class DataDirectory:
         """Number of corrupt databases that were found since the start."""
         self._state_dir = os.path.join(path, "state")
         self._corrupt_log_path = self.log_path + ".corrupt"
-        self._log_options = replace(log, disk=disk)
+        check = partial(check_unapplied_entries, self.log_path, self.state_path, disk)
+        self._log_options = replace(log, disk=disk, before_upgrade=check)
         # One database for each shard and one for the system group.
         cache_bytes = max(CACHE_BYTES_MIN, state_cache_bytes // (shards + 1))
         self.state_options = replace(

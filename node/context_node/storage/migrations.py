@@ -9,7 +9,8 @@ backups and in the archive. To change any of these, add a `Migration`, which rai
   That lets a node go back until the upgrade is finalized, and lets a node that is not upgraded yet
   install the snapshot of one that is.
 - Backups and the archive keep old records for good. So a record only gains fields, at its end and
-  with defaults. They get other values only at a new feature level (`state/shard/commands.py`).
+  with defaults. They get other values only at a new feature level (`state/shard/commands.py`), and
+  until then they are not written (`state/records.py`).
 """
 
 import logging

@@ -85,7 +85,8 @@ def _advice(cluster: Cluster, now: str) -> str:
         else f"Otherwise the operator does it at {deadline:%Y-%m-%dT%H:%M:%SZ}."
     )
     return (
-        "All nodes run the new version, and you can still roll back. To turn its features on, which"
-        f" cannot be undone, run `kubectl exec -n {meta.namespace} {names.pod(meta.name, 0)} -c"
-        f" {names.CONTAINER} -- contextstore cluster finalize`. {otherwise}"
+        "All nodes run the new version, and you can still roll back. Its new windows and features"
+        " wait until you finalize the upgrade, which cannot be undone: run"
+        f" `kubectl exec -n {meta.namespace} {names.pod(meta.name, 0)} -c {names.CONTAINER} --"
+        f" contextstore cluster finalize`. {otherwise}"
     )

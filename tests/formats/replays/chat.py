@@ -92,7 +92,7 @@ class Chat(StoredShard):
         """The window with all that a node says about it."""
         context = self.context("c")
         assert context is not None
-        meta, plan = context.meta, self.machine.live_plan(context, RULES.window_items_max)
+        meta, plan = context.meta, self.machine.live_plan(context, RULES)
         window = context.window
         position = meta.version, meta.last_seq, meta.head_seq, context.epoch, context.sealed_count
         view = WindowView(meta, context.preamble, plan, window, window, *position)

@@ -34,6 +34,7 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.preamble_changes import PreambleChange
+from context_windows.compaction.revisions import REVISION
 from context_windows.window.preambles import Preamble, Sizes
 from support.contexts.recalls import candidates
 from support.contexts.window_messages import RULES, Message, Part, system
@@ -41,7 +42,7 @@ from support.disks.stored_shard import StoredShard
 from support.disks.switched_shard import hide, new_head, switch
 
 CALL_IDS = ("a", "b", "c")
-SMALL_RULES = Rules(window_items_max=24, keys_max=3, keys_ttl_ms=50)
+SMALL_RULES = Rules(window_items_max=24, keys_max=3, keys_ttl_ms=50, compaction_revision=REVISION)
 
 
 class Step(NamedTuple):

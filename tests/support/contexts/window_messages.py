@@ -16,13 +16,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from context_node.state.shard.commands import Rules
+from context_node.state.shard.commands import NEWEST_RULES
 from context_windows.messages.compression import minified
 from context_windows.messages.parts import Compressed, encode_json
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 
-RULES = Rules()
+RULES = NEWEST_RULES
 
 Part = tuple[Any, ...]
 

@@ -46,9 +46,9 @@ from context_node.state.shard.past_windows import (
 )
 from context_node.state.shard.policies import (
     StoredPolicy,
+    encode_policy,
     parse_policy,
     policy_decoder,
-    policy_encoder,
 )
 from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
 from context_node.state.shard.shard_state import Event
@@ -203,7 +203,7 @@ class StoredShard:
                 del self.keys[each]
         for name in changes.policies:
             policy = self.machine.policies[name]
-            self.policies[name] = policy_encoder.encode(
+            self.policies[name] = encode_policy(
                 StoredPolicy(policy.record, policy.users, policy.sizes)
             )
         self.machine.changes = type(changes)()
@@ -323,7 +323,7 @@ class StoredShard:
         """The trigger and the target ratio of a context."""
         context = self.context(context_id)
         assert context is not None
-        plan = self.machine.live_plan(context, RULES.window_items_max)
+        plan = self.machine.live_plan(context, RULES)
         return plan.trigger_ratio, plan.target_ratio
 
     def window(self, context_id: str = "c", budget: int | None = None) -> dict[str, Any]:
@@ -334,7 +334,7 @@ class StoredShard:
     def window_bytes(self, context_id: str = "c", budget: int | None = None) -> bytes:
         context = self.context(context_id)
         assert context is not None
-        plan = self.machine.live_plan(context, RULES.window_items_max)
+        plan = self.machine.live_plan(context, RULES)
         window = context.window
         if budget is not None:
             plan = type(plan)(
@@ -386,7 +386,7 @@ class StoredShard:
                 unknown_to = records[min(at for at in records if at)].last_seq
             else:
                 explanation.read(each, records[each].why)
-        plan = self.machine.live_plan(context, RULES.window_items_max)
+        plan = self.machine.live_plan(context, RULES)
         response: dict[str, Any] = json.loads(
             render_window(
                 window_metadata(window, plan, version=version, last_seq=last_seq, head_seq=head),

@@ -24,7 +24,10 @@ class _Leader(HistoryReader):
         self._shard = shard
         self.store = self.flusher = self
         self.machine = shard.machine
-        self.loader = WindowLoader(self, _keep_counts, RULES.window_items_max)
+        self.loader = WindowLoader(self, _keep_counts, RULES)
+
+    def rules_in_force(self, rules: T) -> T:
+        return rules
 
     async def stored(self) -> None:
         self._shard.flush()

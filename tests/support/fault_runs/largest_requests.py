@@ -28,7 +28,7 @@ from context_node.state.shard.audit import Actor, AuditEvent
 from context_node.state.shard.branches import BRANCHES_MAX
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.loads import PART_MESSAGES_BYTES_MAX, LoadPart, RowBatch
-from context_node.state.window.stored_items import info_encoder
+from context_node.state.window.stored_items import encode_info
 from context_node.storage.databases.packing import pack
 from context_windows.compaction.plan import WINDOW_BYTES_MAX
 from context_windows.preparation.costs import prepare_all
@@ -430,7 +430,7 @@ class LargestRequests:
     def _rows(self) -> RowBatch:
         message = NewMessage("user", _parts(self._text(self._message_bytes))["parts"])
         (one,) = prepare_all([message], "o200k_base", False)
-        info = info_encoder.encode(Info(one.role, one.tokens, one.parts, 1, False))
+        info = encode_info(Info(one.role, one.tokens, one.parts, 1, False))
         body = b'{"seq":%d,%b,"inserted_at":"2026-01-01T00:00:00.000Z"}'
         seqs = range(1, 2 + PART_MESSAGES_BYTES_MAX // self._limits.message_bytes_max)
         return RowBatch(1, [pack(body % (seq, one.fields), info) for seq in seqs])

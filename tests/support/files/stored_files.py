@@ -8,9 +8,8 @@ from msgspec.structs import replace
 
 from context_node.service.service import Service
 from context_node.state.api.errors import accepted
-from context_node.state.shard.commands import AppendMessages, Defaults, Rules
+from context_node.state.shard.commands import NEWEST_RULES, AppendMessages, Defaults
 from context_node.state.shard.file_state import CHUNK_BYTES
-from context_windows.compaction.strategies import REVISION
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import prepare_message
 from context_windows.window.items import FileRef
@@ -35,7 +34,7 @@ def command(
     return AppendMessages(
         context_id,
         1,
-        Rules(compaction_revision=REVISION),
+        NEWEST_RULES,
         (replace(message, files=files),),
         create=Defaults(),
     )

@@ -16,7 +16,7 @@ from context_windows.api.request_types import (
     OpenAIResponsesRequest,
 )
 from context_windows.api.results import FittedWindow
-from context_windows.api.rows import row_warnings
+from context_windows.api.rows import row_warnings, with_times
 from context_windows.api.sdk_objects import list_elements
 from context_windows.api.settings import UNLIMITED, read_settings
 from context_windows.api.windows import counted_tokens, fitted_window
@@ -191,6 +191,8 @@ def fit_in_steps(
     elements = list_elements(messages)  # A caller's iterator may block, and must not delay a fork.
     with delaying_forks():
         settings = read_settings(cache, arguments.pop("model_profile", None), **arguments)
+        if settings.plan.strategy.cache_lifetime_ms:
+            elements = with_times(elements)
         input_warnings = row_warnings(elements)
     window = yield from steps_delaying_forks(fitted_window(elements, settings, cache))
     window.warnings += input_warnings

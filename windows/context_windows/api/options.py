@@ -75,8 +75,8 @@ class AutoConfig(StrategyConfig, total=False):
 
     cache_lifetime_s: int
     """The lifetime of the provider's prompt cache, in seconds. After a longer pause between two
-    messages the cache has expired anyway, so the window is compacted early. The default is 300, and
-    0 turns this off."""
+    messages the cache has expired anyway, so the window is compacted early. This is off by
+    default; 300 suits a coding agent. The times come from a field such as `created_at`."""
     exclude_tools: list[str]
     """The names of tools whose results are always kept, such as a tool that loads a skill."""
 

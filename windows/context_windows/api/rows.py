@@ -1,4 +1,4 @@
-"""Warns about common mistakes when database rows are passed as messages, such as extra columns.
+"""Reads the times of database rows that are passed as messages, and warns about common mistakes.
 
 Unknown fields are not removed. Like the store, `fit` passes them on, because providers keep adding
 new fields.
@@ -18,6 +18,7 @@ from context_windows.formats.reading.message_fields import (
     STRUCTURED_FIELDS,
 )
 from context_windows.preparation.new_messages import ROLES, MessageBody
+from context_windows.readers.rows import TIMES, column, column_time
 
 _FIELDS = KNOWN_FIELDS | {*MessageBody.__struct_fields__}
 _ROLES = (*ROLES, "function", "model", None)
@@ -26,6 +27,12 @@ _ORDERED_COLUMNS = ("seq", "id", "inserted_at", "created_at", "timestamp")
 
 ORDER_ROWS_MAX = 32
 """The number of leading rows that are inspected to detect a history in reverse order."""
+
+
+def with_times(messages: Sequence[Any]) -> list[Any]:
+    """Return the messages with each row's time column, such as `created_at`, as `inserted_at`.
+    Raises `InvalidInputError` if such a column holds no time."""
+    return [_with_time(row, position) for position, row in enumerate(messages)]
 
 
 def row_warnings(messages: Sequence[Any]) -> list[str]:
@@ -47,6 +54,24 @@ def row_warnings(messages: Sequence[Any]) -> list[str]:
             " with ORDER BY id ASC."
         )
     return list(warnings.values())
+
+
+def _with_time(row: Any, position: int) -> Any:
+    is_row = isinstance(row, dict) and ("role" in row or "type" in row)
+    if not is_row or _USUAL_FIELDS.issuperset(row):
+        return row
+    name = column({str(name): value for name, value in row.items()}, TIMES)
+    if name in ("", "inserted_at"):
+        return row
+    value = row[name]
+    if (time := value if isinstance(value, datetime) else column_time(value)) is None:
+        field = f"messages[{position}].{name}"
+        raise InvalidInputError(
+            f"{field} is {value!r:.40}, which is no time. Give a datetime, a text such as"
+            " 2024-05-01T12:00:00Z, or Unix seconds or milliseconds, or leave the column out.",
+            field=field,
+        )
+    return {key: each for key, each in row.items() if key != name} | {"inserted_at": time}
 
 
 def _is_usual(row: dict[str, Any]) -> bool:
@@ -96,9 +121,9 @@ def _sign_of_reversal(messages: Sequence[Any]) -> str:
     rows = [each for each in messages[:ORDER_ROWS_MAX] if isinstance(each, dict)]
     if len(rows) < 2:
         return ""
-    for column in _ORDERED_COLUMNS:
-        if _is_descending([row.get(column) for row in rows], column):
-            return f"their {column} goes down"
+    for name in _ORDERED_COLUMNS:
+        if _is_descending([row.get(name) for row in rows], name):
+            return f"their {name} goes down"
     called: set[str] = set()
     answered: set[str] = set()
     for calls, results in map(call_ids, rows):

@@ -119,7 +119,8 @@ class Settings(NamedTuple):
         """A cache key over the settings that affect which messages a window contains."""
         plan = self.plan
         ratios = plan.trigger_ratio, plan.target_ratio
-        return key_of(self.counting_key(), plan.budget, ratios, plan.strategy.checksum)
+        strategy = plan.strategy.checksum, plan.strategy.cache_lifetime_ms
+        return key_of(self.counting_key(), plan.budget, ratios, strategy)
 
     def request_key(self) -> bytes:
         """A cache key over the settings that affect how a window is rendered as a request."""

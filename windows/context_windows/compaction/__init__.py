@@ -28,5 +28,6 @@ Modules:
 - `user_requests`, `kept_units`, `steps` and `pauses` contain the rules of the strategy `auto`.
 - `list_builder` chooses the entries of the list.
 - `history_replay` builds the window of a whole history.
+- `revisions` and `previous_rules` let a cluster keep the old rules during an upgrade.
 - `explanations` reports why a message is missing from a window.
 """

@@ -10,10 +10,6 @@ from typing import NamedTuple
 
 from context_windows.window.items import Item
 
-CACHE_LIFETIME_MS = 300_000
-"""The assumed lifetime of a provider's prompt cache. This is Claude's default (platform.claude.com,
-"prompt-caching"). OpenAI's cache lasts five to ten minutes."""
-
 _TIME = re.compile(rb'"inserted_at":"([0-9T:.-]{23}Z)"}')
 _EPOCH, _MILLISECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
 

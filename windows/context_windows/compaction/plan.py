@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from math import ceil
 from typing import NamedTuple, Protocol
 
+from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.eviction import Goal, evict
 from context_windows.compaction.kept_units import KeptUnits
@@ -29,6 +30,7 @@ from context_windows.compaction.list_builder import (
     without_lists,
 )
 from context_windows.compaction.pauses import Arrival
+from context_windows.compaction.revisions import REVISION
 from context_windows.compaction.shortening import (
     Shortening,
     find_steps,
@@ -138,9 +140,9 @@ class Strategy:
     """Whether this is the default strategy, `auto`. It keeps the user's task and the agent's plan,
     evicts old tool calls instead of truncating them, and repeats the text of evicted user
     messages."""
-    cache_lifetime_ms: int = 0
+    cache_lifetime_ms: int | None = 0
     """The lifetime of the provider's prompt cache. After a longer pause between two messages, the
-    window is compacted early. 0 disables early compaction after pauses."""
+    window is compacted early. 0 disables that, and so does None, which means "not set"."""
     kept_tools: frozenset[str] = frozenset()
     """The names of the tools whose calls and results are protected from eviction."""
     identifiers: bool = False
@@ -184,6 +186,8 @@ class Plan:
     count_text: CountText | None = field(default=None, compare=False)
     """Counts the tokens of identifiers when their messages are removed. A node leaves this None and
     stores the counts with each message, because its replicas must compact without a tokenizer."""
+    revision: int = REVISION
+    """The version of the rules to follow; see `revisions`."""
 
     def room(self, window: Window) -> int:
         """Return the tokens available for ordinary messages: the budget minus the system and pinned
@@ -339,7 +343,10 @@ def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
 def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
     """Whether the provider's prompt cache has expired, and the window is large enough to be worth
     compacting now."""
-    if not 0 < plan.strategy.cache_lifetime_ms < arrival.pause_ms:
+    lifetime_ms = plan.strategy.cache_lifetime_ms
+    if lifetime_ms is None and previous_rules.apply_to(plan.revision):
+        lifetime_ms = previous_rules.CACHE_LIFETIME_MS
+    if not lifetime_ms or arrival.pause_ms <= lifetime_ms:
         return False
     return window.tokens - window.prefix_tokens > PAUSE_TRIGGER * plan.target(window)
 

@@ -1,9 +1,8 @@
 """Parses the name and config of a compaction strategy.
 
 `parse_strategy` rejects an invalid config before it reaches the Raft log (S1), and returns the
-`Strategy` that `compact` follows. Any change in a strategy's behaviour needs a new `REVISION`. For
-`summarize` and `webhook`, only the config is checked here, because the server makes their calls
-(see `compactors`).
+`Strategy` that `compact` follows. For `summarize` and `webhook`, only the config is checked here,
+because the server makes their calls (see `compactors`).
 """
 
 from collections.abc import Mapping
@@ -28,19 +27,14 @@ from context_windows.compaction.options import (
     check_names,
     check_range,
 )
-from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.compaction.plan import Edit, Strategy
 from context_windows.errors import InvalidPolicyError
 
 LIMIT_MAX = 1_000_000
 
-REVISION = 2
-"""The version number of the compaction rules. Increase it with any code change that alters the
-contents of a window.
-
-All replicas must build identical windows, so nodes with different numbers refuse to form a cluster.
-`tests/contexts/test_revision.py` fails if a window changes and this number does not.
-"""
+UNSET_LIFETIME_IN_CHECKSUM = 300
+"""The former default of `cache_lifetime_s`. Checksums are stored with each chat, and a new one
+would make the store rebuild all windows."""
 
 
 class BuiltInConfig(StrategyConfig, frozen=True):
@@ -114,20 +108,21 @@ class AutoConfig(BuiltInConfig, frozen=True):
     """The config of the default strategy, `auto`, which evicts old agent steps whole.
 
     It keeps what a model cannot read again: the user's messages, the current task, the plan, and
-    the results of the tools in `exclude_tools`. After a pause of more than `cache_lifetime_s`, the
-    window is compacted early; 0 disables that.
+    the results of the tools in `exclude_tools`. If `cache_lifetime_s` is set, the window is
+    compacted early after a longer pause.
     """
 
     exclude_tools: list[str] = msgspec.field(default_factory=list)
     identifiers: bool = True
-    cache_lifetime_s: int = CACHE_LIFETIME_MS // 1000
+    cache_lifetime_s: int | msgspec.UnsetType = msgspec.UNSET
 
     def strategy(self, field: str) -> Strategy:
         check_names(self.exclude_tools, f"{field}.exclude_tools")
-        check_range(self.cache_lifetime_s, 0, LIMIT_MAX, f"{field}.cache_lifetime_s")
+        lifetime_s = None if self.cache_lifetime_s is msgspec.UNSET else self.cache_lifetime_s
+        check_range(lifetime_s, 0, LIMIT_MAX, f"{field}.cache_lifetime_s")
         return Strategy(
             is_auto=True,
-            cache_lifetime_ms=1000 * self.cache_lifetime_s,
+            cache_lifetime_ms=None if lifetime_s is None else 1000 * lifetime_s,
             kept_tools=frozenset(self.exclude_tools),
         )
 
@@ -173,6 +168,8 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
     if strategy.compactor:
         # Changing a compactor's prompt or endpoint is no reason to pay for all summaries again.
         removing = {option: removing[option] for option in StrategyConfig.__struct_fields__}
+    if strategy.cache_lifetime_ms is None:
+        removing["cache_lifetime_s"] = UNSET_LIFETIME_IN_CHECKSUM
     name = DEFAULT_NAME if isinstance(parsed, AutoConfig) else name
     return replace(strategy, checksum=crc32(msgspec.json.encode([name, removing], order="sorted")))
 

@@ -93,7 +93,7 @@ class RowReader:
             except (InvalidRecord, FormatError) as error:
                 raise InvalidRecord(f"Message {number}: {error}") from None
             times += filter(None, [messages[-1].get("inserted_at")])
-        last = _timestamp(chat.get(column(chat, TIMES))) or next(iter(times), None)
+        last = column_time(chat.get(column(chat, TIMES))) or next(iter(times), None)
         for number, message in enumerate(messages):
             if "inserted_at" in message:
                 last = message["inserted_at"]
@@ -177,7 +177,7 @@ class RowReader:
         if not (name := column(row, TIMES)):
             return {}
         given = row.pop(name)
-        if (time := _timestamp(given)) is None:
+        if (time := column_time(given)) is None:
             raise InvalidRecord(
                 f"`{name}` is {given!r:.40}, which is no time. Write it like 2024-05-01T12:00:00Z"
                 " or as Unix seconds or milliseconds, or rename the field."
@@ -310,7 +310,7 @@ def _is_unknown_speaker(row: dict[str, Any]) -> bool:
     return _format(row) == "openai-responses" and isinstance(row.get(column(row, TEXTS)), str)
 
 
-def _timestamp(value: Any) -> str | None:
+def column_time(value: Any) -> str | None:
     """Convert a column's value to an RFC 3339 timestamp; None if it is not a time. Numbers below
     1e8 (the year 1973) are rejected, as they are more likely durations or dates such as
     20240501."""

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_windows import formats, tokens
-from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.formats.writing.cache_breakpoints import (
     LOOKBACK_BLOCKS,
     OPENAI,
@@ -23,6 +22,10 @@ from context_windows.formats.writing.cache_breakpoints import (
 )
 from context_windows.models.catalog import Model, profile_of
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
+
+CACHE_LIFETIME_MS = 300_000
+"""The assumed lifetime of a provider's prompt cache. This is Claude's default (platform.claude.com,
+"prompt-caching"). OpenAI's cache lasts five to ten minutes."""
 
 OPENAI_BREAKPOINTS_MAX, OPENAI_POSITIONS_MAX = 3, 80
 """GPT-5.6 writes at most this many cache breakpoints besides its automatic one at the end of a

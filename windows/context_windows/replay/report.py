@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
-from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.replay import methods
+from context_windows.replay.prompt_caches import CACHE_LIFETIME_MS
 from context_windows.replay.scores import READ_TOKENS_MAX, SUMMARY_TOKENS_MAX, Score
 
 LEGEND = f"""\

@@ -65,6 +65,12 @@ async def restore_backup(
     backup = restore_id(manifest)
     if all(one.backup == backup and not one.is_running for one in found.shards):
         return manifest, True
+    level = (await NodeSource(client).origin()).versions.feature_level
+    if manifest.versions.feature_level > level:
+        raise BackupRefused(
+            f"The backup has feature level {manifest.versions.feature_level}, and the cluster only"
+            f" {level}. Upgrade all its nodes, and run `contextstore cluster finalize` first."
+        )
     known = await _erasures(client, destination, *archive) if repeats_erasures else KnownErasures()
     try:
         check_can_restore(found, backup)

@@ -81,8 +81,8 @@ def _summary(view: ClusterView) -> list[str]:
     understood = min((node.revision for node in view.nodes), default=view.feature_level)
     if understood > view.feature_level:
         lines.append(
-            f"feature level {view.feature_level}; every node supports {understood}. To raise it,"
-            " run `contextstore cluster finalize`"
+            f"feature level {view.feature_level}; every node supports {understood}. The new"
+            " version's windows and features wait until you run `contextstore cluster finalize`"
         )
     if len({node.secrets for node in view.nodes if node.secrets}) > 1 or any(
         len(node.secrets) > 1 for node in view.nodes

@@ -74,9 +74,11 @@ from context_node.state.shard.commands import (
     Compare,
     ContextWrite,
     NewerRevision,
-    OlderCompaction,
+    OlderRevision,
     PatchMetadataCommand,
     PutConfig,
+    Rules,
+    check_rules,
     command_revision,
     decode_command,
     encode_command,
@@ -95,7 +97,8 @@ from context_node.storage.databases.rows import Applied, ContextRow
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageError
-from context_windows.compaction.strategies import REVISION
+from context_windows.compaction.plan import Plan
+from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.node")
@@ -238,6 +241,8 @@ class Replica:
         does not fit into the room of this task's request, and `Unavailable` if it does not fit
         on the disk or this replica does not lead.
         """
+        if isinstance(command, ContextWrite) and command.rules.compaction_revision > self.level():
+            command = msgspec.structs.replace(command, rules=self.rules_in_force(command.rules))
         if self._pace is not None and (
             has_large_preamble(command)
             or (isinstance(command, WindowCommand) and self._is_long(command))
@@ -293,6 +298,19 @@ class Replica:
         self.room.charge(command, len(data))
         self._on_work(self)
         return result
+
+    def rules_in_force(self, rules: Rules) -> Rules:
+        """Return this node's `rules` with the newest revision that every member has. Proposals and
+        reads use it. Applying an entry never does, because the entry names its own revision."""
+        # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
+        revision = max(OLDEST_REVISION, self.level())
+        if rules.compaction_revision <= revision:
+            return rules
+        return msgspec.structs.replace(rules, compaction_revision=revision)
+
+    def plan(self, context: Context, rules: Rules) -> Plan:
+        """Return the plan by which this node's next command would compact the context's window."""
+        return self.machine.live_plan(context, self.rules_in_force(rules))
 
     def _not_leader(self) -> Unavailable:
         """The error of a replica that does not lead. If the group has other members, the caller
@@ -508,14 +526,7 @@ class Replica:
                 f"an entry holds a command of revision {revision}, and this node understands"
                 f" {self.revision}"
             )
-        if isinstance(command, ContextWrite):
-            revision = command.rules.compaction_revision
-            # A replica without peers has nobody to differ from.
-            if revision > REVISION or (revision < REVISION and self.has_peers):
-                raise (NewerRevision if revision > REVISION else OlderCompaction)(
-                    f"an entry was proposed under revision {revision} of compaction, and this node"
-                    f" has revision {REVISION}"
-                )
+        check_rules(command)
         return command
 
     def note_backlog(self, is_behind: bool) -> None:
@@ -542,7 +553,7 @@ class Replica:
         """Stop this replica because of a defect. Other replicas continue."""
         if isinstance(error, NewerRevision):
             self.fail(f"Shard {self.shard} stopped: {error}. Start this node with a newer version.")
-        elif isinstance(error, OlderCompaction):
+        elif isinstance(error, OlderRevision):
             advice = "Let the older version apply it first, or restore a backup into a new cluster."
             self.fail(f"Shard {self.shard} stopped: {error}. {advice}")
         else:

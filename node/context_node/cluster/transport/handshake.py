@@ -17,11 +17,10 @@ from typing import Annotated
 
 import msgspec
 
-from context_windows.compaction.strategies import REVISION
-
 MAGIC = b"CTXP"
-VERSION = REVISION
-"""Nodes that compact windows differently would apply one log differently, so they never connect."""
+VERSION = 2
+"""The version of the wire protocol. Nodes with different versions never connect, so raising it
+rules out a rolling upgrade."""
 NONCE_BYTES = 32
 BODY_BYTES_MAX = 4096
 NODE_NUMBERS = 1 << 24

@@ -127,7 +127,7 @@ class Creation:
             name=catalog.name_in(backup_id),
             cluster_id=origin.cluster_id,
             restored=origin.restored,
-            versions=OWN_VERSIONS,
+            versions=replace(OWN_VERSIONS, feature_level=origin.versions.feature_level),
             started_at_ms=origin.now_ms,
             warnings=list(warnings),
             shards=[ShardBackup()] * origin.shards,

@@ -30,7 +30,7 @@ from context_node.state.api.errors import ApiError, accepted
 from context_node.state.api.results import Begun
 from context_node.state.api.usage import Payer
 from context_node.state.shard.branches import Branch
-from context_node.state.shard.commands import BeginRun, FailRun, Rules, StoredMessage
+from context_node.state.shard.commands import NEWEST_RULES, BeginRun, FailRun, Rules, StoredMessage
 from context_node.state.shard.compactor_runs import next_run_ms
 from context_node.state.shard.context import (
     ACTIVE,
@@ -138,7 +138,7 @@ class DueContexts:
         key = replica.shard, context.id
         if key in self._due or not replica.leads:
             return
-        plan = context.plan or replica.machine.live_plan(context, 1 << 62)
+        plan = context.plan or replica.plan(context, NEWEST_RULES)
         compactor = find_compactor(replica, context, plan)
         if compactor is not None and needs_run(context, plan):
             self.add(key)
@@ -369,7 +369,7 @@ class Scheduler:
         if current is None or current.meta.incarnation != run.incarnation:
             return None
         is_stale = current.was_rewritten_since(version, *run.covers)  # as by an erasure
-        plan = replica.machine.live_plan(current, self._rules.window_items_max)
+        plan = replica.plan(current, self._rules)
         if is_stale or find_compactor(replica, current, plan) != compactor:
             await self.fail(run, "", 0)
             return None
@@ -416,7 +416,7 @@ class Scheduler:
         if context is None or context.meta.status != ACTIVE:
             self.due.drop(key)
             return None
-        plan = replica.machine.live_plan(context, self._rules.window_items_max)
+        plan = replica.plan(context, self._rules)
         compactor = find_compactor(replica, context, plan)
         if compactor is None or not needs_run(context, plan):
             self.due.drop(key)

@@ -206,7 +206,7 @@ class Compactions(Operations):
                 preamble = await _preamble(state, config, set_here)
                 extra = preamble.sizes.tokens + opening_tokens(config) + error
                 budget = config.token_budget - extra
-                plan = state.build_plan(config, budget, self.rules.window_items_max)
+                plan = state.build_plan(config, budget, replica.rules_in_force(self.rules))
                 counting = config.tokenizer, False, config.model, plan.strategy, preamble.tools
                 prepared = await self.preparer.make([*messages.values()], *counting)
                 history = History(prepared.__getitem__, [*messages])

@@ -241,7 +241,7 @@ class ContextSettings:
         is_recounted = replaces_counts or _counts_differ(meta.config, config)
         is_recounted |= tools != old_tools and (defers(tools) or defers(old_tools))
         reconfigure(meta, config, state.preamble(config, own), is_recounted)
-        plan = state.build_plan(config, messages_budget(meta), self.rules.window_items_max)
+        plan = state.build_plan(config, messages_budget(meta), replica.rules_in_force(self.rules))
         limits = limits_of(plan, context.window, config.model, config.tokenizer, calibration(meta))
         is_served = limits.match(meta.window.trimmed_for or state.limits(context))
         may_refill = not (is_served or replaces_counts) and meta.status == ACTIVE

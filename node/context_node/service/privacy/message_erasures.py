@@ -40,6 +40,7 @@ from context_node.state.shard.changes import REWRITES_MAX, Changes
 from context_node.state.shard.commands import (
     EraseMessage,
     Recount,
+    Rules,
     StoredMessage,
 )
 from context_node.state.shard.context import Context
@@ -217,21 +218,21 @@ class MessageErasures(Operations):
         leader makes the new window beforehand to count it."""
         if not context.meta.history.recounted_seq:
             return ()
-        find = partial(_uncounted, context.id, seq, archived, self.rules.window_items_max)
+        find = partial(_uncounted, context.id, seq, archived, replica.rules_in_force(self.rules))
         sealed = await replica.on_copy(context.id, find)
         tools = tools_in_force(replica, context.meta.config, context.preamble.tools)
         return await self.loader.recounts(context.meta, tools, sealed)
 
 
 def _uncounted(
-    context_id: str, seq: int, archived: Sequence[StoredMessage], items_max: int, copy: MachineCopy
+    context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
     """The items that an erasure would return to the window with the counts of another model."""
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
     if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
         return []
-    plan, rows = copy.machine.live_plan(context, items_max), AppliedRows(copy.store, Changes())
+    plan, rows = copy.machine.live_plan(context, rules), AppliedRows(copy.store, Changes())
     items = uncounted(context, redacted_window(context, scope, plan, rows, archived))
     # An open message may grow before the command is applied.
     return [item for item in items if not context.meta.open_message(item.seq)]

@@ -146,7 +146,7 @@ class Recaller:
         asking = Asking(peers) if peers and attempts < SHARED_ATTEMPTS else None
         try:
             async with asyncio.timeout(self.timeout_s):
-                plan = replica.machine.live_plan(context, command.rules.window_items_max)
+                plan = replica.plan(context, command.rules)
                 search = _describe(context, plan, command, question, settings)
                 has_had = search.has_profile or context.meta.sharing.has_no_profile
                 if not is_searched and (has_had or peers is None):

@@ -15,13 +15,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from context_node.admission.scheduler import gather_all, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup import catalog, pages
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.file_contents import is_corrupt_file
-from context_node.jobs.backup.format import Restored
+from context_node.jobs.backup.format import OWN_VERSIONS, Restored
 from context_node.jobs.backup.pages import Origin
 from context_node.jobs.backup.resharding import cluster_id_in
 from context_node.jobs.backup.row_checks import check_policy
@@ -59,6 +61,7 @@ from context_node.state.shard.loads import (
 from context_node.storage.databases.packing import pack
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
+from context_windows.compaction.revisions import OLDEST_REVISION
 
 PAUSE_FACTOR = 2.0
 """The pause after a page, as a multiple of the time that the page took."""
@@ -92,6 +95,8 @@ class Backups(Operations):
     worker: Worker
     """Checkpoints the state databases, and may read them."""
     cluster_id: Callable[[], str]
+    level: Callable[[], int]
+    """Returns the cluster's feature level."""
     _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     _restoring_policies: asyncio.Lock = field(default_factory=asyncio.Lock)
     _next_page_at_s: float = 0.0
@@ -100,7 +105,9 @@ class Backups(Operations):
         """What a backup says about this cluster. Raises `Unavailable`."""
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
         restored = await self.shard_origin(0)
-        return Origin(self.cluster_id(), self.shards.count, self.now_ms(), restored=restored)
+        # Until an upgrade is finalized, the previous release can restore the backup too.
+        versions = replace(OWN_VERSIONS, feature_level=max(OLDEST_REVISION, self.level()))
+        return Origin(self.cluster_id(), self.shards.count, self.now_ms(), versions, restored)
 
     @read(On.SHARD_REPLICA)
     async def shard_origin(self, shard: int) -> Restored | None:

@@ -30,7 +30,7 @@ from context_node.state.apply.recounts import recounted_items
 from context_node.state.apply.rewrites import restored_item
 from context_node.state.apply.switches import pinned_seqs, told_ranges, whole_messages
 from context_node.state.shard.branches import Branch, seqs_in
-from context_node.state.shard.commands import FoundCall, NewHead, Recount, StoredMessage
+from context_node.state.shard.commands import FoundCall, NewHead, Recount, Rules, StoredMessage
 from context_node.state.shard.context import (
     LONG_ITEMS,
     Context,
@@ -40,7 +40,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.window.fitting import Fitting
 from context_node.state.window.limits import limits_of
-from context_node.state.window.stored_items import info_encoder, recent_info
+from context_node.state.window.stored_items import encode_info, recent_info
 from context_windows.compaction.explanations import first_change
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_windows.messages.parts import RESULT
@@ -68,10 +68,10 @@ class WindowLoader:
     """Reads for the contexts on one node. Methods raise `ArchiveUnavailable`, and
     `ContextNotFound` after a purge, unless they say otherwise."""
 
-    def __init__(self, histories: HistoryReader, recount: Recounter, items_max: int) -> None:
+    def __init__(self, histories: HistoryReader, recount: Recounter, rules: Rules) -> None:
         self.histories = histories
         self._recount = recount
-        self._items_max = items_max
+        self._rules = rules
 
     async def newest(
         self, replica: Replica, context: Context, branch: Branch
@@ -83,7 +83,7 @@ class WindowLoader:
         while (
             (ranges := branch.before(end, ROWS_PER_QUERY))
             and tokens <= context.meta.config.token_budget
-            and len(messages) < self._items_max
+            and len(messages) < self._rules.window_items_max
             and size < RETURNING_BYTES_MAX
         ):
             rows = await self.histories.stored_messages(replica, context, ranges)
@@ -186,7 +186,8 @@ class WindowLoader:
         If these are new settings, `changed` is the context's own preamble with them. The caller
         awaits `Replica.load_window` first."""
         past, config = PastWindows(self.histories, replica, context), meta.config
-        plan = replica.machine.build_plan(config, messages_budget(meta), self._items_max)
+        rules = replica.rules_in_force(self._rules)
+        plan = replica.machine.build_plan(config, messages_budget(meta), rules)
         limits = limits_of(plan, context.window, config.model, config.tokenizer, calibration(meta))
         present, items = [*map(replace, context.window_extents())], context.window.items_from(0)
         as_stored = partial(_as_stored, items, meta.tree.branch(seq))
@@ -267,7 +268,7 @@ class WindowLoader:
 def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
     """By seq, the `whole_messages` of a window that a branch has."""
     return {
-        at: StoredMessage(at, body, info_encoder.encode(info))
+        at: StoredMessage(at, body, encode_info(info))
         for at, (body, info) in whole_messages(items).items()
         if at in branch
     }

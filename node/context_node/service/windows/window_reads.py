@@ -55,7 +55,7 @@ from context_node.state.api.requests import ReadWindow
 from context_node.state.api.views import Explained, WindowJson, WindowMetadata
 from context_node.state.apply.recounts import recounted_item
 from context_node.state.render import window_metadata
-from context_node.state.shard.commands import Defaults
+from context_node.state.shard.commands import Defaults, Rules
 from context_node.state.shard.context import (
     LONG_ITEMS,
     Config,
@@ -215,7 +215,7 @@ class WindowReads(Operations):
             context
         ):
             return
-        view = present_view(replica, context, self.rules.window_items_max)
+        view = present_view(replica, context, self.rules)
         if may_exceed(view, request.model_family or request.model):
             return  # All items must be counted.
         entry.stamp, metadata = None, view.metadata()
@@ -282,13 +282,13 @@ class WindowReads(Operations):
         self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
     ) -> WindowView:
         """The window at the request's version, fitted to its budget or to a newer policy."""
-        items_max, budget_tokens = self.rules.window_items_max, request.budget_tokens
+        rules, budget_tokens = self.rules, request.budget_tokens
         if request.at_version is not None:
             past = PastWindows(self.histories, replica, context)
-            read_at = partial(_past_view, past, replica, context, items_max)
+            read_at = partial(_past_view, past, replica, context, rules)
             view = await _nearest_view(read_at, request.at_version, request.nearest)
         else:
-            view = present_view(replica, context, items_max)
+            view = present_view(replica, context, rules)
         view.format, view.has_segments = request.format, request.has_segments
         view.model = request.model_family or request.model
         stored = view.preamble.sizes
@@ -312,7 +312,7 @@ class WindowReads(Operations):
     def window_state(self, replica: Replica, context: Context) -> bytes:
         """The window without its messages, as JSON, for streams."""
         window = context.window
-        plan = replica.machine.live_plan(context, self.rules.window_items_max)
+        plan = replica.plan(context, self.rules)
         if replica.machine.follows_newer_policy(context):
             window = fit(window, plan)
         meta = replica.machine.live_meta(context)
@@ -339,15 +339,15 @@ class WindowReads(Operations):
         )
 
 
-def present_view(replica: Replica, context: Context, items_max: int) -> WindowView:
+def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView:
     """The stored window."""
-    machine = replica.machine
-    plan = machine.kept_plan(context, items_max)
+    machine, rules = replica.machine, replica.rules_in_force(rules)
+    plan = machine.kept_plan(context, rules)
     meta = context.meta if plan else machine.live_meta(context)
     return WindowView(
         meta=meta,
         preamble=machine.preamble(meta.config, context.preamble),
-        plan=plan or machine.live_plan(context, items_max),
+        plan=plan or machine.live_plan(context, rules),
         window=context.window,
         stored=context.window,
         version=meta.version,
@@ -376,11 +376,11 @@ async def _nearest_view(
 
 
 async def _past_view(
-    past: PastWindows, replica: Replica, context: Context, items_max: int, version: int
+    past: PastWindows, replica: Replica, context: Context, rules: Rules, version: int
 ) -> WindowView:
     """The window at an earlier version. Budget and flags follow the present configuration, which
     has no versions. Instructions and tools are left out if they have changed since."""
-    view = present_view(replica, context, items_max)
+    view = present_view(replica, context, rules)
     view.meta = meta = view.meta.copy()
     view.window, view.last_seq, view.head_seq = await past.at_version(version)
     view.stored, view.version, view.needs_refill = view.window, version, False

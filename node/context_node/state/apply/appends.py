@@ -56,7 +56,7 @@ from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.policies import first_config
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.state.shard.sharing import continues_withheld_turn
-from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_node.state.window.stored_items import encode_info, info_decoder
 from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import compact
@@ -596,7 +596,7 @@ def _record_message(
     history.size_bytes += len(body)
     history.tokens = min(history.tokens + message.tokens, HISTORY_TOKENS_MAX)
     store = state.changes.add_message if former is None else state.changes.replace_message
-    store(context, (rowid(context.ordinal, seq), body, info_encoder.encode(info)))
+    store(context, (rowid(context.ordinal, seq), body, encode_info(info)))
     if message.id is not None:
         state.changes.put_id(context, message.id, IdRow(seq, meta.version, message.tokens, digest))
         if message.stays_open():

@@ -17,7 +17,7 @@ from context_node.state.shard.message_ids import find_revision, with_delta
 from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_node.state.shard.splices import spliced
-from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_node.state.window.stored_items import encode_info, info_decoder
 from context_windows.window.items import message_items
 
 
@@ -102,5 +102,5 @@ def count_cuts(state: ShardState, command: CountCuts) -> None:
     context.window = window.with_recent(
         [replace(item, parts=command.parts) if item in own else item for item in window.recent]
     )
-    stored = info_encoder.encode(replace(info, parts=command.parts))
+    stored = encode_info(replace(info, parts=command.parts))
     state.changes.replace_message(context, (rowid(context.ordinal, opened.seq), body, stored))

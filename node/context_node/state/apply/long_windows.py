@@ -89,7 +89,7 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
     meta = context.meta
     if any(_stands_inside(meta, message) for message in messages):
         return True
-    plan = context.plan or state.build_plan(meta.config, messages_budget(meta), items_max)
+    plan = context.plan or state.build_plan(meta.config, messages_budget(meta), command.rules)
     free = free_tokens(window, plan)
     if command.extra_tokens is not None:
         free -= max(0, command.extra_tokens - min(meta.window.extras))

@@ -92,7 +92,7 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
             for item in items
             if type(item) is not RecalledItem or without(item.quoted, gone) == list(item.quoted)
         ]
-    before, plan = context.window.items, state.live_plan(context, command.rules.window_items_max)
+    before, plan = context.window.items, state.live_plan(context, command.rules)
     # Under `auto`, a client that writes a summary decides what stays.
     is_relisted = is_summary and plan.strategy.has_list and not plan.strategy.is_auto
     # The messages of a run may have been evicted, so that its result frees no room.

@@ -103,7 +103,7 @@ def compacted_switch(
     hiding: Hiding | None = None,
 ) -> Switch:
     """The switch to a `head_window`, under the present settings."""
-    plan = state.live_plan(context, rules.window_items_max)
+    plan = state.live_plan(context, rules)
     outcome = compact(window, plan)
     if head.evicted:
         evicted = without(head.evicted, head.skipped)

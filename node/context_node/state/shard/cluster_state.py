@@ -11,6 +11,7 @@ import msgspec
 
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.results import CommandResult, Done, NodeNumber
+from context_node.state.records import record_encoder
 
 NODES_MAX = 1_000
 """Maximum number of members, revision 1."""
@@ -252,9 +253,12 @@ class ClusterState(msgspec.Struct, array_like=True):
 
     def encode(self) -> bytes:
         """The bytes to store; empty without nodes and backups."""
-        return msgspec.msgpack.encode(self) if self.nodes or self.last_backup else b""
+        return _encode(self) if self.nodes or self.last_backup else b""
 
     @staticmethod
     def decode(data: bytes) -> "ClusterState":
         """The inverse of `encode`."""
         return msgspec.msgpack.decode(data, type=ClusterState) if data else ClusterState()
+
+
+_encode = record_encoder(ClusterState)

@@ -4,11 +4,10 @@ A command carries everything that does not follow from the log: times, token cou
 defaults and limits come from the proposer. So every replica has the same result (W5). The tag of a
 type contains its revision.
 
-To change behaviour, add a command type with a new tag, give it the next revision in `SINCE`, raise
-`NEWEST`, and propose it only where `Replica.level` allows it. Never change the fields or the effect
-of an existing tag: an older node drops fields that it does not know. A command above the cluster's
-feature level is never proposed, so nodes of two versions apply the same log alike, and a node can
-be downgraded until the level is raised.
+Nodes of two releases must apply the same log alike. So a change of what an existing command does
+depends on its `Rules.compaction_revision`, and a new type of command gets a row in `SINCE`. Leaders
+propose neither above the cluster's feature level, so a node can be downgraded until that level is
+raised. CONTRIBUTING.md has the steps.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,6 +30,7 @@ from context_node.state.shard.sharing import RecallScope
 from context_node.state.shard.splices import Splice
 from context_node.state.window.limits import Limits
 from context_node.state.window.recalled_blocks import Quote
+from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
 from context_windows.messages.parts import PartInfo
 from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -50,7 +50,11 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Time after which an idempotency key is forgotten."""
     metadata_bytes_max: int = 16_384
     compaction_revision: int = 1
-    """The proposer's `strategies.REVISION`. The entries of 0.1 do not name it."""
+    """The revision of the rules by which every replica applies the command. The default is for the
+    entries of 0.1, which name none; other code starts from `NEWEST_RULES`."""
+
+
+NEWEST_RULES: Final = Rules(compaction_revision=REVISION)
 
 
 class KeyUse(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -637,7 +641,7 @@ def decode_command(data: bytes) -> Command:
     return _decoder.decode(data)
 
 
-NEWEST: Final = 2
+NEWEST: Final = 3
 """The newest revision that this version understands, and the feature level of the clusters that it
 creates."""
 
@@ -645,8 +649,9 @@ SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
 """The revisions of commands that came after the first."""
 
 
-class OlderCompaction(Exception):
-    """The log holds a command that other replicas may have applied by older rules of compaction."""
+class OlderRevision(Exception):
+    """The log holds a command whose rules this version no longer has. Under other rules, a write
+    that was acknowledged could be refused (H1)."""
 
 
 class NewerRevision(Exception):
@@ -657,6 +662,18 @@ class NewerRevision(Exception):
 def command_revision(command: object) -> int:
     """The revision that introduced a command."""
     return SINCE.get(type(command), 1)
+
+
+def check_rules(command: Command) -> None:
+    """Raise `OlderRevision` or `NewerRevision` unless this version has the command's rules."""
+    if not isinstance(command, ContextWrite):
+        return
+    revision = command.rules.compaction_revision
+    if not OLDEST_REVISION <= revision <= REVISION:
+        raise (NewerRevision if revision > REVISION else OlderRevision)(
+            f"an entry needs revision {revision} of the rules for windows, and this version has"
+            f" {OLDEST_REVISION} to {REVISION}"
+        )
 
 
 def returning(command: Command) -> Sequence[StoredMessage]:

@@ -18,6 +18,7 @@ from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import Attention
 from context_node.state.api.results import CommandResult
 from context_node.state.api.usage import Sums
+from context_node.state.records import record_encoder
 from context_node.state.shard.branches import Branch, Tree
 from context_node.state.shard.commands import PolicySpec
 from context_node.state.shard.compactor_runs import Run, rewritten
@@ -437,7 +438,8 @@ class DecodedRecord(NamedTuple):
     window: WindowRecord
 
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode = record_encoder(Record)
+_encode_window = record_encoder(WindowRecord)
 _records = msgspec.msgpack.Decoder(Record)
 _windows = msgspec.msgpack.Decoder(WindowRecord)
 
@@ -657,7 +659,7 @@ def encode_record(
     meta: ContextMeta, window: WindowRecord, unsealed: Sequence[CopiedMessage] = ()
 ) -> bytes:
     """The inverse of `read_record`."""
-    return _encode(Record(meta, msgspec.Raw(_encode(window)), unsealed))
+    return _encode(Record(meta, msgspec.Raw(_encode_window(window)), unsealed))
 
 
 def exported_record(record: bytes) -> bytes:

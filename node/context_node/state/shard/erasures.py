@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.state.shard.commands import StoredMessage
-from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_node.state.window.stored_items import encode_info, info_decoder
 from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, encode_json
 from context_windows.window.items import Info
 
@@ -72,7 +72,7 @@ def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMes
     body |= {"parts": [], "metadata": {}, "erased": True, "token_count": 0}
     body["inserted_at"] = old["inserted_at"]
     info = Info(info.role, 0, (), info.version, info.is_prompt, (), info.opened_version)
-    return StoredMessage(message.seq, encode_json(body), info_encoder.encode(info))
+    return StoredMessage(message.seq, encode_json(body), encode_info(info))
 
 
 def _without_summaries(message: StoredMessage) -> StoredMessage:
@@ -88,4 +88,4 @@ def _without_summaries(message: StoredMessage) -> StoredMessage:
     body.pop("source", None)  # It may quote the summary, and no longer fits the parts.
     body["token_count"] = tokens
     info = replace(info, parts=tuple(parts), tokens=tokens)
-    return replace(message, body=encode_json(body), info=info_encoder.encode(info))
+    return replace(message, body=encode_json(body), info=encode_info(info))

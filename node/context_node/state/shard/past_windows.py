@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from context_node.state.api.errors import VersionGone
+from context_node.state.records import record_encoder
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import Context
 from context_node.state.window.limits import Limits
@@ -65,7 +66,7 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
         return self.last_seq if self.head is None else self.head
 
 
-encode_rewrite = msgspec.msgpack.Encoder().encode
+encode_rewrite = record_encoder(RewriteRecord)
 read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 
 

@@ -26,6 +26,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.patched_metadata import merged
 from context_node.state.api.searches import Recall
+from context_node.state.records import record_encoder
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.state.shard.context import Config, ContextMeta
 from context_node.state.shard.preamble_changes import not_counted
@@ -59,7 +60,7 @@ class StoredPolicy(msgspec.Struct, frozen=True, array_like=True):
     sizes: dict[str, Sizes]
 
 
-policy_encoder = msgspec.msgpack.Encoder()
+encode_policy = record_encoder(StoredPolicy)
 policy_decoder = msgspec.msgpack.Decoder(StoredPolicy)
 
 _records = WeakValueDictionary[bytes, PolicyRecord]()
@@ -70,7 +71,7 @@ def parse_policy(
     record: PolicyRecord, users: int = 0, sizes: dict[str, Sizes] | None = None
 ) -> Policy:
     """The policy of a record. `users`: the number of contexts that refer to it."""
-    record = _records.setdefault(sha256(policy_encoder.encode(record)).digest(), record)
+    record = _records.setdefault(sha256(msgspec.msgpack.encode(record)).digest(), record)
     return Policy(record, strategy_or_default(record.strategy, record.config), users, sizes or {})
 
 

@@ -7,9 +7,10 @@ only its `PreambleInfo`. Applying cannot count tokens, so the proposer does.
 import msgspec
 
 from context_node.state.api.errors import Stale
+from context_node.state.records import record_encoder
 from context_windows.window.preambles import Overridden, Preamble, Sizes
 
-encode_preamble = msgspec.msgpack.Encoder().encode
+encode_preamble = record_encoder(Preamble)
 
 
 decode_preamble = msgspec.msgpack.Decoder(Preamble).decode

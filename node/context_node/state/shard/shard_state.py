@@ -14,7 +14,7 @@ from context_node.state.api.results import CommandResult
 from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
 from context_node.state.shard.changes import Changes, Found
 from context_node.state.shard.cluster_state import ClusterState
-from context_node.state.shard.commands import ContextCommand, KeyUse, Rules
+from context_node.state.shard.commands import NEWEST_RULES, ContextCommand, KeyUse, Rules
 from context_node.state.shard.compactor_runs import UNSUMMARIZED_RANGES_MAX
 from context_node.state.shard.context import (
     ArchivePosition,
@@ -38,6 +38,7 @@ from context_node.state.window.recalled_blocks import source_ids, without_stale_
 from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
+from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.blocks import has_blocks
 from context_windows.window.items import timestamp
@@ -216,31 +217,33 @@ class ShardState:
 
     def plan(self, context: Context, rules: Rules) -> Plan:
         """The plan for the context's window. Adopts a new generation of its policy."""
-        if plan := self.kept_plan(context, rules.window_items_max):
+        if plan := self.kept_plan(context, rules):
             return plan
         meta, ref = context.meta, context.meta.config.policy.ref
         if self.follows_newer_policy(context):
             adopt_preamble(meta, self.preamble(meta.config, context.preamble))
         meta.window.policy_generation = self._generation(ref) if ref is not None else 0
-        context.plan = plan = self.live_plan(context, rules.window_items_max)
+        context.plan = plan = self.live_plan(context, rules)
         return plan
 
-    def kept_plan(self, context: Context, items_max: int) -> Plan | None:
+    def kept_plan(self, context: Context, rules: Rules) -> Plan | None:
         """The plan of the last command, if the next one will use it too."""
         plan = context.plan
-        is_current = plan and plan.items_max == items_max and not self.follows_newer_policy(context)
-        return plan if is_current else None
+        if plan is None or self.follows_newer_policy(context):
+            return None
+        wanted = rules.window_items_max, rules.compaction_revision
+        return plan if (plan.items_max, plan.revision) == wanted else None
 
-    def live_plan(self, context: Context, items_max: int) -> Plan:
+    def live_plan(self, context: Context, rules: Rules) -> Plan:
         """The plan that the next command will use. Changes nothing."""
         meta = self.live_meta(context)
-        return self.build_plan(meta.config, messages_budget(meta), items_max)
+        return self.build_plan(meta.config, messages_budget(meta), rules)
 
     def limits(self, context: Context) -> Limits:
         """The limits under which the next command will compact the window."""
         plan, config = context.plan, context.meta.config
         if plan is None or self.follows_newer_policy(context):
-            plan = self.live_plan(context, Rules().window_items_max)
+            plan = self.live_plan(context, NEWEST_RULES)  # Limits are the same under all rules.
         return limits_of(
             plan, context.window, config.model, config.tokenizer, calibration(context.meta)
         )
@@ -258,11 +261,13 @@ class ShardState:
         adopt_preamble(meta, self.preamble(meta.config, context.preamble))
         return meta
 
-    def build_plan(self, config: Config, budget: int, items_max: int) -> Plan:
+    def build_plan(self, config: Config, budget: int, rules: Rules) -> Plan:
         """The plan for a configuration. `budget` is what it leaves for messages."""
         strategy = strategy_for(config.policy, self.policies)
         trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
-        return Plan(budget, trigger, target, strategy, items_max)
+        revision = rules.compaction_revision
+        assert revision >= OLDEST_REVISION, "`check_rules` refuses such an entry"
+        return Plan(budget, trigger, target, strategy, rules.window_items_max, revision=revision)
 
     def follows_newer_policy(self, context: Context) -> bool:
         """Whether the named policy is newer than the generation that last compacted the window."""

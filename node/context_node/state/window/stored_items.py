@@ -5,10 +5,11 @@ from functools import lru_cache
 
 import msgspec
 
+from context_node.state.records import record_encoder
 from context_windows.window.extents import Extent, Listed, Recalled, Summary, Unchanged
 from context_windows.window.items import Info
 
-info_encoder = msgspec.msgpack.Encoder()
+encode_info = record_encoder(Info)
 info_decoder = msgspec.msgpack.Decoder(Info)
 
 recent_info = lru_cache(maxsize=512)(info_decoder.decode)

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 import msgspec
 
+from context_node.state.records import record_encoder
 from context_node.state.shard.audit import EVENTS_MAX, AuditEvent, AuditFilter, RestoreEvents
 
 Statement = tuple[str, Sequence[Any]]
@@ -23,7 +24,7 @@ OWN: Final = range(1, 2**63 - 1)
 RESTORED: Final = range(1 - EVENTS_MAX, 1)
 """The numbers of a group's own events, and of those from a restore."""
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode = record_encoder(AuditEvent)
 _decode = msgspec.msgpack.Decoder(AuditEvent).decode
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 import msgspec
 
+from context_node.state.records import record_encoder
 from context_node.state.shard.file_state import FileChanges, HeldFile
 from context_node.storage.databases.rows import machine_record
 from context_node.storage.databases.tables import read_applied
@@ -38,7 +39,7 @@ WHERE digest>? AND digest<=? ORDER BY digest LIMIT 1
 """
 _HOLDER: Final = "SELECT id FROM file_holders JOIN contexts USING(ordinal) WHERE digest=? LIMIT 1"
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode = record_encoder(HeldFile)
 decode_held = msgspec.msgpack.Decoder(HeldFile).decode
 
 

@@ -14,6 +14,7 @@ import msgspec
 
 from context_node.state.api.results import CommandResult
 from context_node.state.apply.machine import Machine
+from context_node.state.records import record_encoder
 from context_node.state.shard.changes import Changes, LoadedBatch
 from context_node.state.shard.cluster_state import ClusterState
 from context_node.state.shard.context import (
@@ -28,16 +29,16 @@ from context_node.state.shard.index_terms import index_terms
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.policies import (
     StoredPolicy,
+    encode_policy,
     parse_policy,
     policy_decoder,
-    policy_encoder,
 )
 from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
 from context_node.state.shard.retention import RetentionState, retention_ms
 from context_node.state.shard.sharing import Withdrawal
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode_result = record_encoder(CommandResult)
 decode_result: Callable[[bytes], CommandResult] = msgspec.msgpack.Decoder(CommandResult).decode
 
 
@@ -162,6 +163,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
+_encode_machine = record_encoder(MachineRecord)
 
 
 def machine_record(data: bytes) -> MachineRecord:
@@ -189,7 +191,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         reports=machine.reports,
         withdrawn_indexes=machine.withdrawn_indexes,
     )
-    return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
+    return Applied(index, term, conf_state, machine.clock_ms, _encode_machine(record))
 
 
 def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) -> StateChanges:
@@ -208,11 +210,11 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
             rows.preambles.append((ordinal, encode_preamble(context.preamble)))
         for key, kept in context.fresh_keys.items():
             rows.keys.append(
-                (ordinal, key, kept.number, kept.at_ms, kept.digest, _encode(kept.result))
+                (ordinal, key, kept.number, kept.at_ms, kept.digest, _encode_result(kept.result))
             )
     for name in sorted(changes.policies):
         policy = machine.policies[name]
-        record = policy_encoder.encode(StoredPolicy(policy.record, policy.users, policy.sizes))
+        record = encode_policy(StoredPolicy(policy.record, policy.users, policy.sizes))
         rows.policies.append((name, policy.record.generation, int(policy.record.deleted), record))
     for loaded in changes.loaded:
         _add_loaded(rows, loaded)

@@ -10,9 +10,9 @@ Invariants
   shared-memory index.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import apsw
 
@@ -52,6 +52,9 @@ class LogOptions:
     disk: DiskAccess = REAL_DISK
     revision: int = NEWEST
     """The highest feature level of a log that may be opened."""
+    before_upgrade: Callable[[apsw.Connection, Mapping[str, Any]], None] = lambda _log, _meta: None
+    """Gets a log below that level, and the rows of its table `meta`, before anything is changed. It
+    may refuse the log with a `StorageError`."""
 
 
 LOG_OPTIONS: Final = LogOptions()

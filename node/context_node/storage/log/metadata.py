@@ -17,7 +17,14 @@ import msgspec
 from context_node.storage.disk import DiskAccess, with_checksum, without_checksum
 from context_node.storage.log.log_file import LogFile, LogOptions
 from context_node.storage.log.records import SCHEMA, LogIdentity
-from context_node.storage.migrations import LOG_SCRIPTS, migrate, note_format, other_version
+from context_node.storage.migrations import (
+    DATA_FORMAT,
+    FIRST_FORMAT,
+    LOG_SCRIPTS,
+    migrate,
+    note_format,
+    other_version,
+)
 
 STARTS_MAX = 16
 """Number of starts that are remembered."""
@@ -40,13 +47,13 @@ class LogNotes:
     def __init__(self, path: str, identity_if_new: LogIdentity, options: LogOptions) -> None:
         """Open the log file and read the metadata. Raises `StorageError`, also for a log of
         another release."""
-        self._disk, self._revision = options.disk, options.revision
+        self._disk, self._options = options.disk, options
         self.file = LogFile(
             path, options, lambda database: self._read(database, path, identity_if_new)
         )
 
     def _read(self, database: apsw.Connection, path: str, identity_if_new: LogIdentity) -> None:
-        notes = _first_commit(database, path, identity_if_new, self._revision)
+        notes = _first_commit(database, path, identity_if_new, self._options)
         self.boot: int = notes["boot"]
         self.identity = LogIdentity(notes["store_uuid"], notes["cluster_id"], notes["created_ms"])
         self.was_clean = "scrubbed" in notes
@@ -149,7 +156,7 @@ def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> N
 
 
 def _first_commit(
-    database: apsw.Connection, path: str, identity_if_new: LogIdentity, revision: int
+    database: apsw.Connection, path: str, identity_if_new: LogIdentity, options: LogOptions
 ) -> dict[str, Any]:
     """Create or migrate the tables and count this start. Once synced, this commit makes recovered
     data durable (P9).
@@ -172,8 +179,10 @@ def _first_commit(
     meta: dict[str, Any] = {
         str(key): value for key, value in database.execute("SELECT key, value FROM meta")
     }
-    if (level := meta.get("level") or 1) > revision:
-        raise other_version(path, meta, "feature level", level, revision)
+    if (level := meta.get("level") or 1) > options.revision:
+        raise other_version(path, meta, "feature level", level, options.revision)
+    if level < options.revision and FIRST_FORMAT <= meta["format"] <= DATA_FORMAT:
+        options.before_upgrade(database, meta)
     migrate(database, path, meta, LOG_SCRIPTS)
     note_format(database, LOG_SCRIPTS)  # The release may be new although the format is not.
     # How this run will end is not known yet.

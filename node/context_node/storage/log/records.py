@@ -20,10 +20,18 @@ import struct
 import zlib
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from context_node.raft import HardState, RecordBounds, record_bounds, unpack_log_record
+from context_node.raft import (
+    CorruptRecord,
+    HardState,
+    LoggedEntry,
+    RecordBounds,
+    record_bounds,
+    unpack_log_record,
+)
 
 ShardRecord = tuple[int, bytes]
 """(shard, record) to append. A plain tuple, because every append has one."""
@@ -287,3 +295,15 @@ class ShardSpans:
 
 def _checksum(number: int, body: bytes | memoryview) -> int:
     return zlib.crc32(body, zlib.crc32(_NUMBER.pack(number)))
+
+
+def read_entries(replica: RecoveredShard) -> list[LoggedEntry]:
+    """The entries after the truncated ones, committed or not, up to the first damaged record."""
+    entries: list[LoggedEntry] = []
+    with suppress(CorruptRecord):
+        for record in replica.records:
+            found = unpack_log_record(record).entries
+            found = [entry for entry in found if entry[0] > replica.truncated_index]
+            if found:
+                entries[found[0][0] - replica.truncated_index - 1 :] = found
+    return entries

@@ -37,12 +37,15 @@ from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.results import CommandResult, ErrorResult
 from context_node.state.shard.changes import Changes
 from context_node.state.shard.commands import (
+    NEWEST_RULES,
     Command,
     FinishLoad,
+    NewerRevision,
     NoteArchived,
+    OlderRevision,
     PreparedCommand,
-    Rules,
     StoredMessage,
+    check_rules,
     decode_command,
 )
 from context_node.state.shard.context import (
@@ -59,7 +62,7 @@ from context_node.state.shard.erasures import all_redacted, redacted
 from context_node.state.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.state.shard.loads import Completion, LoadPart, LoadRows
 from context_node.state.shard.preamble_changes import encode_preamble
-from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_node.state.window.stored_items import encode_info, info_decoder
 from context_node.storage.databases import tables
 from context_node.storage.databases.files import CHUNK, OBJECT, decode_held
 from context_node.storage.databases.packing import pack
@@ -113,12 +116,20 @@ class Replay:
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
         """Apply the entries that follow the database's state, and store their effects.
         `rebuilt` are the ids of contexts that have another window than at that time.
-        Raises `msgspec.DecodeError` for a command of a newer version."""
+        Raises `BackupRefused` for an entry whose rules this version lacks, and
+        `msgspec.DecodeError` for a command of a newer version."""
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
             # Archive positions would only trim messages.
             if command is not None and not isinstance(command, NoteArchived):
+                try:
+                    check_rules(command)
+                except (OlderRevision, NewerRevision) as error:
+                    raise BackupRefused(
+                        f"In shard {self._store.shard}, {error}. Run this command with the release"
+                        " that wrote the data."
+                    ) from None
                 if isinstance(command, PreparedCommand) and command.context_id in rebuilt:
                     command = _for_any_window(command)
                 self.apply(index, command)
@@ -304,7 +315,7 @@ class Repair:
         # `find_lost` looks at the contents of its files later.
         end = as_loaded(copy.end(row.id, meta, window, encode_preamble(preamble)), 0)
         completion = Completion(end, tuple(patched.values()), is_rebuilt=bool(gone))
-        result = apply(FinishLoad(row.id, 0, Rules(), "repair", parts, completion))
+        result = apply(FinishLoad(row.id, 0, NEWEST_RULES, "repair", parts, completion))
         self.losses.append(_loss(row.id, lost, meta, result))
         self.losses += [f"{row.id} has lost the file {one.hex()}." for one in sorted(lost_files)]
 
@@ -379,7 +390,7 @@ def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
         "inserted_at": timestamp(meta.created_at_ms),
     }
     info = Info("user", LOST_TOKENS, (PartInfo(TEXT, "text", LOST_TOKENS - 4),), 0)
-    return StoredMessage(seq, encode_json(body), info_encoder.encode(info))
+    return StoredMessage(seq, encode_json(body), encode_info(info))
 
 
 def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage:
@@ -396,7 +407,7 @@ def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage
     body["token_count"] = tokens
     files = tuple(file for file in info.files if file.digest not in digests)
     info = replace(info, parts=tuple(parts), tokens=tokens, files=files)
-    return replace(message, body=encode_json(body), info=info_encoder.encode(info))
+    return replace(message, body=encode_json(body), info=encode_info(info))
 
 
 def _without(extents: list[Extent], lost: set[int]) -> list[Extent]:

@@ -18,7 +18,7 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.offline.repair import ReadArchive, Repair, Replay, find_lost
-from context_node.raft import ConfState, CorruptRecord, EntryKind, LoggedEntry, unpack_log_record
+from context_node.raft import ConfState, EntryKind, LoggedEntry
 from context_node.storage.data_directory import STATE_NAME
 from context_node.storage.databases.rows import machine_record
 from context_node.storage.databases.snapshots import remove_database
@@ -27,7 +27,7 @@ from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import OtherVersion, StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import read_identity
-from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
+from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard, read_entries
 from context_node.storage.sqlite import MARK_SUFFIX, connect
 from context_windows.window.items import timestamp
 
@@ -96,18 +96,6 @@ def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
             with suppress(StorageCorrupt):
                 return StateCopy(StateStore(str(copy), shard), suffixes is _ATTEMPTS[0])
     return None
-
-
-def read_entries(replica: RecoveredShard) -> list[LoggedEntry]:
-    """The entries after the truncated ones, committed or not, up to the first damaged record."""
-    entries: list[LoggedEntry] = []
-    with suppress(CorruptRecord):
-        for record in replica.records:
-            found = unpack_log_record(record).entries
-            found = [entry for entry in found if entry[0] > replica.truncated_index]
-            if found:
-                entries[found[0][0] - replica.truncated_index - 1 :] = found
-    return entries
 
 
 @dataclass(frozen=True, slots=True)

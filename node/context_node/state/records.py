@@ -1,0 +1,78 @@
+"""Encodes stored records, so that a new field does not change their bytes until it is used.
+
+Replicas compare their rows byte for byte, also while they run two releases (W5). A record is an
+array of its fields, and msgspec writes all of them, even with `omit_defaults`. So the fields that a
+record has gained are left out here for as long as they have their defaults.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect
+
+ALWAYS_WRITTEN: Final = {
+    "Actor": 5, "Appended": 7, "ArchivePosition": 4, "AuditEvent": 11, "BackupRecord": 6,
+    "Begun": 2, "ClusterState": 5, "Compressed": 2, "Config": 11, "ContextMeta": 21,
+    "CopiedMessage": 3, "DerivedMessages": 2, "Done": 0, "Edited": 9, "Erasure": 3,
+    "ErrorResult": 3, "FileRef": 3, "HeldFile": 3, "Hidden": 4, "Hiding": 3, "HistoryMeta": 14,
+    "IdRow": 4, "Info": 8, "KeyRange": 3, "Limits": 3, "ListEntry": 8, "Listed": 1,
+    "MachineRecord": 16, "Marker": 2, "NodeNumber": 1, "NodeRecord": 12, "OpenMessage": 8,
+    "PartInfo": 14, "PolicyRecord": 15, "PolicySpec": 4, "Preamble": 4, "PreambleInfo": 3,
+    "Preview": 2, "Put": 3, "RecallScope": 3, "Recalled": 6, "Record": 3, "RestoreProgress": 3,
+    "RetentionState": 3, "Rewrite": 3, "RewriteRecord": 14, "Rewritten": 1, "Run": 8, "Sharing": 5,
+    "SideRows": 5, "Sizes": 4, "StoredPolicy": 3, "Summary": 7, "TokenUsage": 6, "Totals": 5,
+    "Tree": 6, "Unchanged": 2, "Upload": 6, "Why": 6, "WindowMeta": 9, "WindowRecord": 10,
+    "Withdrawal": 3,
+}  # fmt: skip
+"""The number of fields that each record had in 0.2, or in the later release that introduced it.
+Add a new record here, and never change a number."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def record_encoder(kind: Any) -> Callable[[Any], bytes]:
+    """Return a function that encodes values of this type as MessagePack."""
+    added: dict[type, list[Any]] = {}
+    if not _find_added_fields(inspect.type_info(kind), added):
+        return _encode
+    return lambda value: _encode(_without_unused_fields(value, added))
+
+
+def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
+    """Return whether a type contains a record that has gained fields. `added` gets each record on
+    the way there, with the defaults of its own new fields."""
+    if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
+        members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind
+        found = (
+            [_find_added_fields(each, added) for each in members] if type(members) is tuple else []
+        )
+        return any(found)
+    if isinstance(kind, inspect.StructType) and not kind.array_like:
+        return False  # For a map, `omit_defaults` works.
+    new = kind.fields[ALWAYS_WRITTEN[kind.cls.__name__] :]
+    found = [_find_added_fields(field.type, added) for field in kind.fields]
+    if new or any(found):
+        added[kind.cls] = [
+            field.default_factory() if callable(field.default_factory) else field.default
+            for field in new
+        ]
+    return kind.cls in added
+
+
+def _without_unused_fields(value: Any, added: dict[type, list[Any]]) -> Any:
+    kind = type(value)
+    if kind in added:
+        is_struct = isinstance(value, msgspec.Struct)
+        tag = value.__struct_config__.tag if is_struct else None
+        fields = list(msgspec.structs.astuple(value) if is_struct else value)
+        for default in reversed(added[kind]):
+            if fields[-1] != default:
+                break
+            fields.pop()
+        return _without_unused_fields(fields if tag is None else [tag, *fields], added)
+    if kind is list or kind is tuple:
+        return [_without_unused_fields(each, added) for each in value]
+    if kind is dict:
+        return {key: _without_unused_fields(each, added) for key, each in value.items()}
+    return value

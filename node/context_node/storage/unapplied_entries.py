@@ -1,0 +1,76 @@
+"""Refuses a data directory whose log has entries that only an earlier release can apply.
+
+After a crash, the newest writes may be only in the log. Applied by other rules than those under
+which they were acknowledged, they could be refused or give other windows (H1, W5). The check runs
+before anything is migrated, so the earlier release can still open the directory (B6).
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import apsw
+import msgspec
+
+from context_node import __version__
+from context_node.raft import EntryKind
+from context_node.state.shard.commands import ContextWrite, decode_command
+from context_node.storage.databases.tables import read_applied
+from context_node.storage.disk import DiskAccess
+from context_node.storage.errors import OtherVersion
+from context_node.storage.log.log_store import read_log
+from context_node.storage.log.records import RAFT_RECORDS, read_entries
+from context_node.storage.sqlite import abandon, connect
+from context_windows.compaction.revisions import OLDEST_REVISION
+
+RELEASE_BY_LEVEL = {1: "0.1", 2: "0.2"}
+"""The oldest release that opens a log with this feature level."""
+
+
+def check_unapplied_entries(
+    path: str,
+    state_path: Callable[[int, str], str],
+    disk: DiskAccess,
+    log: apsw.Connection,
+    meta: Mapping[str, Any],
+) -> None:
+    """Raise `OtherVersion` if the log at `path` has such an entry, and `StorageCorrupt` if it is
+    damaged. `meta` has the rows of the log's table of that name."""
+    for shard, found in read_log(log, path, RAFT_RECORDS).shards.items():
+        outdated = [
+            index
+            for index, _, kind, data, _ in read_entries(found)
+            if kind == EntryKind.NORMAL and _has_outdated_rules(data)
+        ]
+        if outdated and _is_unapplied(outdated[-1], state_path(shard, found.generation), disk):
+            release = RELEASE_BY_LEVEL[meta.get("level") or 1]
+            raise OtherVersion(
+                path,
+                f"has writes that only release {release} can apply, and this is {__version__}."
+                f" Nothing was changed. Start {release} on this directory first, stop it with"
+                " SIGTERM, and then start this release again",
+            )
+
+
+def _has_outdated_rules(data: bytes) -> bool:
+    try:
+        command = decode_command(data)
+    except msgspec.DecodeError:
+        return False  # A leader's first entry is empty. The replica reports any other cause.
+    return isinstance(command, ContextWrite) and command.rules.compaction_revision < OLDEST_REVISION
+
+
+def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
+    """Whether a state database lacks this entry. False for a missing or damaged database, which
+    the start goes on to report or repair. `StateStore` would migrate the file."""
+    if not disk.size(state_path):
+        return False
+    state = None
+    try:
+        state = connect(state_path, disk)
+        state.pragma("locking_mode", "EXCLUSIVE")  # Otherwise SQLite creates another file.
+        return read_applied(state).index < index
+    except (apsw.Error, KeyError):
+        return False
+    finally:
+        if state is not None:
+            abandon(state)

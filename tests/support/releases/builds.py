@@ -1,0 +1,38 @@
+"""Builds earlier releases from their commits, with their own locks and Makefile."""
+
+import fcntl
+import os
+import subprocess
+from pathlib import Path
+
+from support.machine.missing import skip_outside_ci
+from support.nodes.processes import clean_environment
+
+ROOT = Path(__file__).resolve().parents[3]
+COMMITS = {"0.1": "bcdf04bc", "0.2": "802e0222"}
+PREVIOUS = "0.2"
+
+
+def built_release(release: str, target: str = ".venv/.node") -> Path:
+    """Return a folder with the unchanged source of a release, in which `make TARGET` has run."""
+    commit = COMMITS[release]
+    folder = ROOT / "build/releases" / commit
+    folder.mkdir(parents=True, exist_ok=True)
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # The tests may run in several processes.
+        if not (folder / ".unpacked").exists():
+            source = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
+            if source.returncode:
+                skip_outside_ci(f"this clone lacks commit {commit}: run `git fetch --unshallow`")
+            subprocess.run(["tar", "-x", "--touch", "-C", folder], input=source.stdout, check=True)
+            (folder / ".unpacked").touch()
+        # Its own folder, so that cargo never takes an old extension for that of this clone.
+        crates = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "build/cargo")) / "releases"
+        environment = clean_environment(CARGO_TARGET_DIR=str(crates), MAKEFLAGS="")
+        subprocess.run(["make", "--silent", target], cwd=folder, env=environment, check=True)
+    return folder
+
+
+def python_of(release: str) -> str:
+    """The Python of an environment in which a release is installed."""
+    return str(built_release(release) / ".venv/bin/python")

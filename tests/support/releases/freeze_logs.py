@@ -1,0 +1,97 @@
+"""Stores Raft logs of this release in `tests/releases`, where the next one must replay them.
+
+    PYTHONPATH=tests .venv/bin/python -m support.releases.freeze_logs
+
+There are two kinds. Long chats show a change of any threshold. Of the logs that the other tests
+produce, those are kept that reach a branch of the code which no shorter log reaches.
+"""
+
+import lzma
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import msgspec
+
+from context_node import __version__
+from context_node.state.shard.commands import decode_command, encode_command
+from context_node.state.shard.file_state import MoveFile, StoreChunk
+from context_windows.compaction.revisions import REVISION
+from support.releases.frozen import RELEASES
+from support.releases.logs import FILE_NAME, Entry, FrozenLog, digests, under_revision
+from support.releases.long_chats import long_chats
+
+
+def main() -> None:
+    path = RELEASES / ".".join(__version__.split(".")[:2]) / FILE_NAME
+    if path.exists():
+        raise SystemExit(f"{path} exists. The data of a release never changes.")
+    with tempfile.TemporaryDirectory() as folder:
+        for tests in ("--ignore tests/releases", "-m slow tests/http/test_deltas.py"):
+            command = ["make", "test", f"ARGS=-p support.releases.log_recorder {tests}"]
+            subprocess.run(command, env={**os.environ, "RECORDED_LOGS": folder}, check=True)
+        freeze(Path(folder), path)
+
+
+def freeze(recorded: Path, path: Path) -> None:
+    logs = dict(long_chats())
+    reached = set().union(*map(branches_of, logs.values()))
+    candidates = list(replayable(recorded))
+    while candidates := [each for each in candidates if each[2] - reached]:
+        name, entries, branches = max(
+            candidates, key=lambda each: len(each[2] - reached) / (20 + len(each[1]))
+        )
+        logs[name] = entries
+        reached |= branches
+    frozen = [FrozenLog(name, entries, digests(entries)) for name, entries in logs.items()]
+    path.write_bytes(lzma.compress(msgspec.msgpack.encode(frozen)))
+    print(f"Wrote {len(logs)} logs with {sum(map(len, logs.values()))} entries to {path}.")
+
+
+def replayable(recorded: Path) -> Iterator[tuple[str, list[Entry], set[object]]]:
+    for file in sorted(recorded.iterdir()):
+        try:
+            log = msgspec.msgpack.decode(file.read_bytes(), type=list[Entry])
+            entries = [under_revision(entry, REVISION) for entry in with_moved_file(log)]
+            yield f"recorded {file.name}", entries, branches_of(entries)
+        except Exception as error:  # The test began with a state, or forged its commands.
+            print(f"Left out {file.name}: {error!r:.100}")
+
+
+def with_moved_file(log: list[Entry]) -> list[Entry]:
+    """Add the move of a file to object storage, whose own test has too large a log."""
+    for _, data in reversed(log):
+        if type(chunk := decode_command(data)) is StoreChunk:
+            return [*log, (log[-1][0] + 1, encode_command(MoveFile(0, chunk.digest, "object")))]
+    return log
+
+
+def branches_of(entries: list[Entry]) -> set[object]:
+    """The types of a log's commands, and the steps from line to line that applying it takes."""
+    reached: set[object] = {type(decode_command(data)) for _, data in entries}
+
+    def on_call(frame: FrameType, *_: object) -> Any:
+        file, previous = frame.f_code.co_filename, 0
+
+        def on_line(frame: FrameType, *_: object) -> Any:
+            nonlocal previous
+            reached.add((file, previous, previous := frame.f_lineno))
+            return on_line
+
+        return on_line if "/context_windows/" in file or "/context_node/state/" in file else None
+
+    sys.settrace(on_call)
+    try:
+        digests(entries)
+    finally:
+        sys.settrace(None)
+    return reached
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,81 @@
+"""Raft logs of a release, with digests of what that release made of them.
+
+A later build must get the same digests, or its replicas would differ from those of the release
+during a rolling upgrade (W5).
+"""
+
+import lzma
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.jobs.backup.offline.repair import Replay
+from context_node.state.api.results import CommandResult, ErrorResult
+from context_node.state.records import record_encoder
+from context_node.state.shard.commands import ContextWrite, decode_command, encode_command
+from context_node.storage.databases.state_store import StateOptions, StateStore
+
+FILE_NAME = "logs.msgpack.xz"
+_encode = record_encoder(CommandResult)
+
+Entry = tuple[int, bytes]
+"""An index and an encoded command."""
+
+
+class FrozenLog(msgspec.Struct, frozen=True):
+    name: str
+    entries: list[Entry]
+    digests: list[bytes]
+
+
+def read_logs(release: Path) -> list[FrozenLog]:
+    data = lzma.decompress((release / FILE_NAME).read_bytes())
+    return msgspec.msgpack.decode(data, type=list[FrozenLog])
+
+
+def differences(logs: Iterable[FrozenLog]) -> Iterator[str]:
+    """Yield a sentence for each log that this build applies otherwise than its release did."""
+    for log in logs:
+        for at, (now, then) in enumerate(zip(digests(log.entries), log.digests, strict=True)):
+            if now != then:
+                where = "in its rows" if at == len(log.entries) else f"after {at + 1} entries"
+                yield f"{log.name} differs {where}"
+                break
+
+
+def digests(entries: Iterable[Entry], *, restarts: bool = False) -> list[bytes]:
+    """Apply a log to a new database. Returns a digest of each entry's result and window, and last
+    the digest of all rows that replicas compare. With `restarts`, each entry gets a new machine."""
+    found = []
+    options = StateOptions(synchronous="OFF", has_index=False)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(StateStore(f"{folder}/state.db", 0, options)) as store,
+    ):
+        replay = Replay(store)
+        for index, data in entries:
+            result = replay.apply(index, command := decode_command(data))
+            # The wording of an error is not stored, so it may change.
+            digest = sha256(_encode(result.code if type(result) is ErrorResult else result))
+            context = isinstance(command, ContextWrite) and replay._context(command.context_id)
+            for item in context.window.items if context else ():
+                digest.update(b"%d%b" % (item.tokens, item.body))
+            found.append(digest.digest()[:4])
+            if restarts:
+                replay.flush()
+                replay = Replay(store)
+        replay.flush()
+        return [*found, store.digest().digest]
+
+
+def under_revision(entry: Entry, revision: int) -> Entry:
+    """The entry as a leader would have proposed it under this revision of the rules."""
+    index, command = entry[0], decode_command(entry[1])
+    if isinstance(command, ContextWrite):
+        command = replace(command, rules=replace(command.rules, compaction_revision=revision))
+    return index, encode_command(command)

@@ -1,0 +1,13 @@
+"""A chat whose window shows which rules made it: those of 0.2 cut the speech after the pause."""
+
+BUDGET = 8_000
+SPEECH = " ".join(f"This is sentence {number} of my speach." for number in range(340))
+"""It has 3,400 tokens."""
+MESSAGES = [
+    {"role": role, "content": text, "inserted_at": f"2026-01-01T10:{minute:02}:00Z"}
+    for role, text, minute in (
+        ("user", "Write a speech for the wedding.", 0),
+        ("assistant", SPEECH, 1),
+        ("user", "Fix its typos.", 8),
+    )
+]
