@@ -67,7 +67,7 @@ def chosen() -> Environment:
     return Given() if os.environ.get("E2E_KUBECONFIG") else local(name)
 
 
-def local(name: str) -> Environment:
+def local(name: str) -> "Kind | Localkube":
     """The Kubernetes of this name on this machine. Raises `Unavailable`."""
     if shutil.which("docker") and succeeds("docker", "info"):
         return Kind(name)
@@ -140,13 +140,13 @@ class Kind:
         run("kind", "delete", "cluster", *self._cluster)
 
     def next_image(self) -> str:
-        return self._build(NEXT_IMAGE, next_dockerfile(IMAGE))
+        return self.build(NEXT_IMAGE, next_dockerfile(IMAGE))
 
     def postgres_image(self) -> str:
-        return self._build(POSTGRES_IMAGE, postgres_dockerfile(IMAGE))
+        return self.build(POSTGRES_IMAGE, postgres_dockerfile(IMAGE))
 
     def minio_image(self) -> str:
-        return self._build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
+        return self.build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
 
     def faults(self) -> Faults | None:
         return KindFaults(f"{self._name}-control-plane")
@@ -164,9 +164,14 @@ class Kind:
         command = ["kind", "create", "cluster", *self._cluster, "--wait=120s", "--config=-"]
         subprocess.run(command, input=json.dumps(config), text=True, check=True)
 
-    def _build(self, tag: str, dockerfile: str, folder: Path | None = None) -> str:
+    def build(self, tag: str, dockerfile: str, folder: Path | None = None) -> str:
         source = ("-",) if folder is None else ("--file", "-", str(folder))
         run("docker", "build", "--tag", tag, *source, stdin=dockerfile, timeout_s=600)
+        return self._load(tag)
+
+    def build_release(self, tag: str, source: Path) -> str:
+        """Build the image of a source tree."""
+        subprocess.run(["make", "-s", "image", f"IMAGE={tag}"], cwd=source, check=True)
         return self._load(tag)
 
     def _load(self, tag: str) -> str:
@@ -210,29 +215,33 @@ class Localkube:
                 self.down()
                 raise Unavailable(f"the local Kubernetes does not start here: {error}") from error
         os.environ["KUBECONFIG"] = self._run("kubeconfig")
+        return self.build_release(IMAGE, ROOT)
+
+    def build_release(self, tag: str, source: Path) -> str:
+        """Build the image of a source tree in which `make wheel` has run."""
         # Without Rust: the builder stage only passes the wheel on.
-        text = (ROOT / "Dockerfile").read_text()
+        text = (source / "Dockerfile").read_text()
         debian = "python:3.11-slim-bookworm"  # what `base-image` makes
         for name, value in (("BASE", debian), ("BUILDER", debian), ("WHEEL", "given")):
             text = re.sub(rf"^ARG {name}=.*$", f"ARG {name}={value}", text, flags=re.MULTILINE)
-        return self._build(IMAGE, text)
+        return self.build(tag, text, source)
 
     def down(self) -> None:
         self._run("down")
 
     def next_image(self) -> str:
-        return self._build(NEXT_IMAGE, next_dockerfile(IMAGE))
+        return self.build(NEXT_IMAGE, next_dockerfile(IMAGE))
 
     def postgres_image(self) -> str:
-        return self._build(POSTGRES_IMAGE, postgres_dockerfile(IMAGE))
+        return self.build(POSTGRES_IMAGE, postgres_dockerfile(IMAGE))
 
     def minio_image(self) -> str:
-        return self._build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
+        return self.build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
 
     def faults(self) -> Faults | None:
         return LocalkubeFaults(self._run)
 
-    def _build(self, tag: str, dockerfile: str, folder: Path = ROOT) -> str:
+    def build(self, tag: str, dockerfile: str, folder: Path = ROOT) -> str:
         with self._alone(), tempfile.NamedTemporaryFile("w") as file:
             file.write(dockerfile)
             file.flush()

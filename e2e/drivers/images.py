@@ -14,9 +14,9 @@ USER 10001:10001
 """
 
 
-def next_dockerfile(image: str) -> str:
+def next_dockerfile(image: str, levels: int = 1) -> str:
     """A Dockerfile for the same program with a newer version number, which the status then
-    shows, and a higher feature level."""
+    shows, and a feature level that is higher by `levels`."""
     # `contextstore --version` and the nodes' reports read this metadata.
     folder = "import importlib.metadata as m; print(m.distribution('contextstore-server')._path)"
     command = (
@@ -24,7 +24,7 @@ def next_dockerfile(image: str) -> str:
     )
     module = "import context_node.state.shard.commands as c"
     level = (
-        f"sed -i 's/^NEWEST: Final = /&1 + /' $(python3 -c \"{module}; print(c.__file__)\")"
+        f"sed -i 's/^NEWEST: Final = /&{levels} + /' $(python3 -c \"{module}; print(c.__file__)\")"
         f' && python3 -c "{module}; assert c.NEWEST > 1"'
     )
     return (

@@ -47,6 +47,8 @@ class Machine:
         self._is_first = is_first
         self.launcher: list[str] = []
         """The words before the node's command."""
+        self.python = sys.executable
+        """It decides which release runs."""
         self.settings: list[str] = []
         self.environment: dict[str, str] = {}
         self.process: asyncio.subprocess.Process | None = None
@@ -66,7 +68,7 @@ class Machine:
         words = [
             *self.launcher,
             *self._inside,
-            sys.executable,
+            self.python,
             "-m",
             "context_node",
             "dev" if is_dev else "serve",

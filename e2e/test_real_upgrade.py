@@ -1,0 +1,108 @@
+"""The previous release's chart, operator and nodes are upgraded to this build under load (S4).
+
+It gets a Kubernetes of its own, because it installs the old resource definitions.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
+from drivers.images import NEXT_VERSION, next_dockerfile
+from drivers.kubernetes_cli import Unavailable, kubectl, run, until
+from drivers.postgres_pod import PostgresPod
+from drivers.store_cluster import Cluster
+from support.machine.missing import skip_outside_ci
+from support.releases import paused_chat
+from support.releases.builds import PREVIOUS, built_release
+from test_archive import acknowledged, archived
+
+pytestmark = pytest.mark.full
+
+REPOSITORY, OLD_VERSION = "contextstore-upgraded", f"{PREVIOUS}.0"
+
+
+@pytest.fixture
+def kubernetes() -> Iterator[Kind | Localkube]:
+    try:
+        own = local("real-upgrade")
+    except Unavailable as error:
+        skip_outside_ci(str(error))
+    own.down()
+    with patch.dict(os.environ):
+        try:
+            own.up()
+            yield own
+        finally:
+            own.down()
+
+
+def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube) -> None:
+    old_source = built_release(PREVIOUS, "wheel")
+    kubernetes.build_release(f"{REPOSITORY}:{OLD_VERSION}", old_source)
+    # Until it is released, this build has the version number of its predecessor.
+    kubernetes.build(f"{REPOSITORY}:{NEXT_VERSION}", next_dockerfile(IMAGE, levels=0))
+    postgres = PostgresPod("default", kubernetes.postgres_image())
+    postgres.start("secret")
+    kubectl("create", "secret", "generic", "pg", f"--from-literal=uri={postgres.uri('secret')}")
+    install_chart(old_source, OLD_VERSION)
+    spec = {"shards": {"count": 8}, "archive": {"postgres": {"secretRef": {"name": "pg"}}}}
+    cluster = Cluster("default", "chats", IMAGE, spec)
+    cluster.apply(version=OLD_VERSION)
+    cluster.wait_ready(3)
+    cluster.start_app("upgrade")
+
+    pods = cluster.pods()
+    install_chart(ROOT, NEXT_VERSION)
+    cluster.wait_ready(3)
+    assert cluster.pods() == pods
+    for version in (NEXT_VERSION, OLD_VERSION, NEXT_VERSION):
+        with cluster.one_unavailable_at_most():
+            cluster.apply(version=version)
+            cluster.wait_ready(3)
+        assert {node["version"] for node in cluster.ask("GET", "/cluster")[1]["nodes"]} == {version}
+        assert not has_new_windows(cluster)
+    lose_a_node(cluster)
+    advice = cluster.wait_condition("UpgradeFinalized", "False")["message"]
+    assert "new windows and features wait" in advice
+    run(*re.findall("`(.+?)`", advice)[0].split())
+    cluster.wait_condition("UpgradeFinalized", "True")
+
+    assert has_new_windows(cluster)
+    cluster.stop_app("upgrade")
+    kubectl("exec", cluster.pod(0), "-c", "node", "--", "contextstore", "cluster", "compare")
+    written = acknowledged(cluster, "upgrade").items()
+    until("Postgres has every message", lambda: written <= archived(cluster, postgres).items())
+
+
+def install_chart(source: Path, version: str) -> None:
+    chart, image = (
+        source / "helm/contextstore",
+        f"image.repository={REPOSITORY},image.tag={version}",
+    )
+    options = "-n", "ctx", "--create-namespace", "--wait", "--set", image
+    run("helm", "upgrade", "--install", "ctx", str(chart), *options, timeout_s=330)
+
+
+def lose_a_node(cluster: Cluster) -> None:
+    """Kill a pod and delete its volume, so that its successor needs snapshots."""
+
+    def members() -> set[int]:
+        return {member["number"] for member in cluster.get()["status"]["members"]}
+
+    before = members()
+    kubectl("delete", f"pvc/data-{cluster.pod(1)}", "--wait=false")
+    kubectl("delete", "pod", cluster.pod(1), "--grace-period=0", "--force")
+    until("a new member has replaced it", lambda: len(members() ^ before) == 2, 240)
+    cluster.wait_ready(3)
+
+
+def has_new_windows(cluster: Cluster) -> bool:
+    chat = cluster.ask("POST", "/contexts", {"token_budget": paused_chat.BUDGET})[1]["id"]
+    for message in paused_chat.MESSAGES:
+        assert cluster.ask("POST", f"/contexts/{chat}/messages", {"message": message})[0] == 201
+    return paused_chat.SPEECH in str(cluster.ask("GET", f"/contexts/{chat}/context")[1]["messages"])
