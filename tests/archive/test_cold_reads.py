@@ -123,6 +123,7 @@ async def _changed(rng: Random, service: Any, context_id: str, kind: float) -> A
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(8))
 def test_h6_a_trimmed_history_reads_like_an_untrimmed_one(
     dsn: str, tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch

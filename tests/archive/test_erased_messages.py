@@ -157,6 +157,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
 
 
+@pytest.mark.full
 def test_h8_the_marker_of_an_erased_message_is_nowhere(
     own: PostgresServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

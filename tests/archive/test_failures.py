@@ -122,6 +122,7 @@ def test_postgres_crashes_repeatedly_under_load(own: PostgresServer, tmp_path: P
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_postgres_does_not_respond(own: PostgresServer, tmp_path: Path) -> None:
     """Connections are accepted and nothing is returned, so only timeouts reveal it."""
     with tcp_proxy(own.port) as wire, archiving_node(tmp_path, through(wire.port, own)) as node:
@@ -153,6 +154,7 @@ def test_a_node_stops_normally_while_postgres_does_not_respond(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_connections_are_cut_within_batches_and_before_a_commit_is_confirmed(
     own: PostgresServer, tmp_path: Path
 ) -> None:

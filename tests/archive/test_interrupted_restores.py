@@ -96,6 +96,7 @@ def test_a_restore_that_is_killed_can_be_resumed(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_restore_waits_for_a_node_that_is_killed(
     big: tuple[str, dict[str, bytes]], tmp_path: Path
 ) -> None:

@@ -10,6 +10,7 @@ from support.fault_runs.machines import logs_on_error
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.crash
 def test_leaders_killed_while_archiving_lose_and_duplicate_nothing(
     dsn: str, tmp_path: Path

@@ -165,6 +165,7 @@ def test_a_cluster_that_is_not_empty_is_refused_and_conflicts_are_listed(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_context_with_a_missing_message_is_left_out_until_the_archive_is_repaired(
     dsn: str, lost: Lost, node: RunningNode
 ) -> None:
@@ -253,6 +254,7 @@ def test_a_window_is_built_again_if_its_newest_messages_are_missing(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_of_a_purged_context_only_the_newer_one_is_restored(
     dsn: str, lost: Lost, node: RunningNode
 ) -> None:
@@ -270,6 +272,7 @@ def test_of_a_purged_context_only_the_newer_one_is_restored(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_new_cluster_archives_into_its_own_schema(lost: Lost, dsn: str, tmp_path: Path) -> None:
     copy_of_archive(lost.dsn, dsn)
     with running_node(
@@ -398,6 +401,7 @@ def is_equal(node: RunningNode, shard: int) -> bool:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_damaged_and_different_contexts_are_listed(lost: Lost, dsn: str, node: RunningNode) -> None:
     copy_of_archive(lost.dsn, dsn)
     query(

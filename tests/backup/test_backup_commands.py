@@ -130,6 +130,7 @@ def test_a_private_ca_is_trusted_and_errors_show_no_credentials(tmp_path: Path) 
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.crash
 def test_b1_a_backup_survives_the_death_of_a_node_and_of_the_s3_server(
     tmp_path: Path, minio: Minio

@@ -318,6 +318,7 @@ async def test_a_lost_file_becomes_a_note_and_its_contexts_stay_readable(tmp_pat
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 def test_h7_damage_to_any_page_is_harmless_or_reported(tmp_path: Path) -> None:
     async def check() -> None:

@@ -110,6 +110,7 @@ async def use_and_purge(node: NodeLife) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_s1_no_changed_row_stops_a_shard(tmp_path: Path) -> None:
     async def check() -> None:
         old, new = life(tmp_path / "old", shards=1), life(tmp_path / "new", shards=1)

@@ -50,6 +50,7 @@ def contents(node: RunningNode) -> dict[str, object]:
     return found
 
 
+@pytest.mark.full
 def test_a_restore_continues_after_kills_of_the_command_a_node_and_the_s3_server(
     old: RunningNode, tmp_path: Path
 ) -> None:

@@ -69,6 +69,7 @@ async def pair(path: Path, old: int = 1, new: int = 2, **options: object) -> Asy
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", range(max(1, round(10 * EFFORT))))
 def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, seed: int) -> None:

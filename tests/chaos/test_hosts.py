@@ -90,6 +90,7 @@ def test_only_the_namespaces_of_dead_processes_are_removed() -> None:
         hosts.close()
 
 
+@pytest.mark.full
 @pytest.mark.crash
 def test_s3_cuts_and_full_disks_break_no_promise() -> None:
     chaos = [sys.executable, str(ROOT / "bench" / "faults" / "clusters.py"), "chaos"]

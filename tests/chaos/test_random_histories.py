@@ -249,6 +249,7 @@ def test_both_checkers_refuse_a_log_with_one_planted_fault(
     assert verdict.outcome is Outcome.NOT_OK
 
 
+@pytest.mark.full
 def test_200_000_operations_are_checked_in_linear_time() -> None:
     """A quadratic checker would need hours, so the test would reach its time limit."""
     operations, history = simulated(1, 200_000, clients=64)
@@ -384,6 +385,7 @@ def test_both_checkers_agree_with_every_order_of_a_log(seed: int) -> None:
     assert min(verdicts.values()) > 500
 
 
+@pytest.mark.full
 def test_both_checkers_agree_on_logs_too_long_for_every_order() -> None:
     verdicts = {True: 0, False: 0}
     for number in range(700):

@@ -73,6 +73,7 @@ def test_help_lists_the_commands_and_version_prints_the_versions() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_list_of_commands_and_a_node_do_not_load_the_client() -> None:
     code = (
         "import sys, context_node.server.process; from context_node.cli import main;"

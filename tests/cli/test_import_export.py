@@ -438,6 +438,7 @@ def test_an_unreachable_node_causes_exit_code_2_without_a_traceback(tmp_path: Pa
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_an_interrupted_import_explains_how_to_continue(node: RunningNode, tmp_path: Path) -> None:
     # Large enough that the import cannot finish before the signal, even if this test is slow.
     file = write_lines(

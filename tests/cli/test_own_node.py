@@ -111,6 +111,7 @@ def test_the_key_of_a_secret_goes_to_no_other_machine(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_kubectl_plugin_runs_commands_in_a_ready_pod(
     node: RunningNode, folder: Path, tmp_path: Path
 ) -> None:

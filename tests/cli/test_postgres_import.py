@@ -79,6 +79,7 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
         yield running
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "commands",
     [

@@ -10,6 +10,7 @@ from support.fault_runs.machines import logs_on_error
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.crash
 def test_no_call_fails_while_nodes_die_pause_and_restart(tmp_path: Path) -> None:
     """Nothing is doubled or lost, and each stream has every message once."""

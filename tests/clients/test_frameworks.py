@@ -15,7 +15,7 @@ SUITE = Path(__file__).parent / "frameworks"
 PARTS = sorted({path.stem.split("_")[1] for path in SUITE.glob("test_*.py")})
 """Files whose names begin with the same word share a process, which imports its framework once."""
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 
 @pytest.fixture(scope="module")

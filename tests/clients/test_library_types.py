@@ -27,6 +27,7 @@ def output(*command: str | Path, folder: Path) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_mypy_finds_exactly_the_wrong_calls(tmp_path: Path) -> None:
     (tmp_path / "mypy.ini").write_text(f"[mypy]\nstrict = True\nmypy_path = {ROOT / 'windows'}\n")
     cache = f"--cache-dir={PYTHON_SDKS.folder / 'mypy'}"  # Reading the SDKs takes half a minute.
@@ -36,6 +37,7 @@ def test_mypy_finds_exactly_the_wrong_calls(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_pyright_finds_exactly_the_wrong_calls(tmp_path: Path) -> None:
     settings = {"extraPaths": [str(ROOT / "windows")], "reportUnnecessaryComparison": "error"}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))

@@ -37,6 +37,7 @@ print([reply("chat-42", question) for _ in range(2)])
 """
 
 
+@pytest.mark.full
 def test_the_examples_of_the_client_run(
     run: Callable[[str], str], provider: Provider, store: Store
 ) -> None:

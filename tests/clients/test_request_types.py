@@ -58,6 +58,7 @@ def test_the_overloads_take_the_arguments_of_their_method(method: Any, options: 
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_type_checker_keeps_the_response_type_and_finds_the_wrong_sdk(tmp_path: Path) -> None:
     (program := tmp_path / "program.py").write_text(PROGRAM)
     root = Path(__file__).resolve().parents[2]

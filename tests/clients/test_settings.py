@@ -172,6 +172,7 @@ def test_a_stored_policy_with_the_name_of_a_strategy_needs_a_ref(
 
 
 @pytest.mark.slow  # npm installs the SDKs that the client is tested with
+@pytest.mark.full
 def test_w12_the_typescript_client_passes_the_same_cases(urls: list[str]) -> None:
     if missing := build_client():
         skip_outside_ci(missing)

@@ -32,6 +32,7 @@ def built_client() -> None:
         skip_outside_ci(missing)
 
 
+@pytest.mark.full
 def test_the_clients_own_suite_passes(tmp_path: Path) -> None:
     with running_node(tmp_path, "--shards", "2") as node:
         result = npm("test", CONTEXTSTORE_URL=node.url, TEST_EFFORT=str(EFFORT))
@@ -95,6 +96,7 @@ def test_a_profile_is_kept_by_the_app_and_by_the_model(node: RunningNode) -> Non
     assert entry == ["Lives in Oslo.", [{"context_id": "a", "seq": 1}]]
 
 
+@pytest.mark.full
 def test_the_package_has_types_and_works_for_every_kind_of_import() -> None:
     # Packing would build it again, while other tests use it.
     result = npm("run", "check", npm_config_ignore_scripts="true")
@@ -106,6 +108,7 @@ def test_the_client_is_small_and_needs_no_other_package() -> None:
     assert "dependencies" not in json.loads((CLIENT / "package.json").read_bytes())
 
 
+@pytest.mark.full
 def test_an_app_gets_the_client_alone(tmp_path: Path) -> None:
     """A link to its folder would bring the packages of its tests, such as a second AI SDK."""
     page = (CLIENT / "../../docs/clients/typescript.md").read_text("utf-8")
@@ -132,6 +135,7 @@ def test_the_types_are_those_of_the_api() -> None:
 
 
 @pytest.mark.crash
+@pytest.mark.full
 def test_no_call_fails_while_nodes_die_pause_and_restart(tmp_path: Path) -> None:
     """Nothing is doubled or lost, and each stream has every message once."""
     fault_run = TypescriptRun(tmp_path, nodes=3, seed=1)

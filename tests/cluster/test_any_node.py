@@ -35,6 +35,7 @@ def test_h5_every_node_shows_a_write_that_another_node_acknowledged(tmp_path: Pa
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_h5_a_follower_that_is_slightly_behind_waits_instead_of_refusing(tmp_path: Path) -> None:
     """Under load, a follower learns the index that a read needs before it learns that the entries
     up to it are committed."""

@@ -157,6 +157,7 @@ def test_a_replica_that_differs_is_stopped_and_the_runbook_replaces_it(tmp_path:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_h7_random_damage_to_one_node_of_three_is_repaired(tmp_path: Path) -> None:
     async def check() -> None:
         outcomes = await damage_clusters(tmp_path, int(200 * EFFORT), 1, lambda: None)

@@ -152,6 +152,7 @@ def test_the_whole_cluster_restarts_with_all_data(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_s2_entries_kept_for_followers_never_fill_the_log(tmp_path: Path) -> None:
     """S2: a node keeps entries that followers may still need only within the limit of its log, so
     writes go on however large the entries are."""

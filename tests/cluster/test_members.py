@@ -91,6 +91,7 @@ def test_s3_a_restarted_node_without_the_system_group_still_knows_the_members(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("moved", [(1, 2), (0, 1), (0, 1, 2)])
 def test_s3_a_majority_that_restarts_at_new_addresses_forms_the_cluster_again(
     tmp_path: Path, moved: tuple[int, ...]

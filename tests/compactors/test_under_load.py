@@ -71,6 +71,7 @@ async def write(node: CompactingNode, context_id: str, count: int, seed: int) ->
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 async def test_w1_w6_h1_nothing_is_lost_and_no_range_is_begun_twice(tmp_path: Path) -> None:
     moody = Moody(1)

@@ -62,6 +62,7 @@ def _totals(shard: StoredShard) -> dict[str, object]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @settings(max_examples=examples(400), suppress_health_check=list(HealthCheck))
 @given(moves=logs(60), seed=st.integers(0, 2**32 - 1))
 def test_w5_two_machines_agree_although_one_forgets_and_restarts(

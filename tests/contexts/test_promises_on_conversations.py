@@ -62,6 +62,7 @@ def check_each(check: Callable[[list[Message], Window], None]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w1_a_window_is_within_its_budget_or_says_why_not() -> None:
     def check(history: list[Message], window: Window) -> None:
         used = sum(message["token_count"] for message in window["messages"])
@@ -111,6 +112,7 @@ def test_w4_a_window_that_is_not_rewritten_only_grows_at_its_end() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w5_a_conversation_gives_the_same_windows_whenever_a_node_forgets_or_restarts() -> None:
     for talk, steps in replays():
         random = Random(len(talk.messages))

@@ -248,6 +248,7 @@ def test_a_window_is_rebuilt_from_archived_messages() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @settings(max_examples=examples(300), suppress_health_check=list(HealthCheck))
 @given(moves=logs(60), seed=st.integers(0, 2**32 - 1))
 def test_h6_a_trimmed_shard_responds_like_a_complete_one(moves: list[Step], seed: int) -> None:

@@ -32,6 +32,7 @@ async def test_a_folder_without_a_model_gives_an_error_that_names_the_files(tmp_
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_the_real_minilm_finds_paraphrases_also_after_its_process_died(
     tmp_path: Path,
 ) -> None:

@@ -35,6 +35,7 @@ async def settled(node: NodeLife, bucket: Destination) -> list[str]:
     return [file.path async for file in bucket.files("")]
 
 
+@pytest.mark.full
 async def test_the_life_of_files_in_a_bucket(
     node: NodeLife, minio: Minio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,7 @@ def test_a_seed_gives_the_same_conversation_again() -> None:
     assert list(conversations(range(20, 40))) == first[20:]
 
 
+@pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("dialect", FORMATS)
 @pytest.mark.usefixtures("installed_validators")

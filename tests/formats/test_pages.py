@@ -54,6 +54,7 @@ def history(node: RunningNode, chat: str) -> list[dict[str, Any]]:
     ("page", "chat", "turns"),
     [("docs/using/quickstart.md", "hello", 1), ("docs/using/formats.md", "weather", 6)],
 )
+@pytest.mark.full
 def test_each_python_example_answers_once(
     page: str, chat: str, turns: int, node: RunningNode
 ) -> None:
@@ -92,6 +93,7 @@ declare function runTools(response: OpenAI.ChatCompletion): Promise<object[]>;
 DECLARED_FOR_ROUTE = 'declare const instructions: string, tools: import("ai").ToolSet;\n'
 
 
+@pytest.mark.full
 def test_strict_typescript_accepts_the_examples(app: Path) -> None:
     page = "docs/clients/typescript.md"
     parts = [block_with(words, page) for words in ("new OpenAI()", "chat.turn(", "chat.history(")]

@@ -52,6 +52,7 @@ def in_a_chat_or_not(*models: str) -> Asks:
     [*map(streamed_or_not, MODELS), streamed_or_not(*MODELS)],
     ids=[*("-".join(each) for each in MODELS), "by turns"],
 )
+@pytest.mark.full
 def test_w7_no_request_of_the_providers_sdks_is_refused(asks: Asks, tmp_path: Path) -> None:
     check_conversations(python_app(), asks, tmp_path)
 
@@ -64,6 +65,7 @@ def test_w7_no_request_of_the_providers_sdks_is_refused(asks: Asks, tmp_path: Pa
     ],
     ids=[*AI_SDK_MODELS, "by turns"],
 )
+@pytest.mark.full
 def test_w7_no_request_of_the_ai_sdk_is_refused(asks: Asks, tmp_path: Path) -> None:
     check_conversations(ai_sdk_app(), asks, tmp_path)
 

@@ -19,6 +19,7 @@ from support.machine.effort import examples
 
 @pytest.mark.generated
 @pytest.mark.usefixtures("installed_validators")
+@pytest.mark.full
 def test_w7_windows_of_generated_conversations_are_accepted() -> None:
     validation = ValidationRun()
     read_made_up(range(examples(2_000)), validation)
@@ -30,6 +31,7 @@ def test_w7_windows_of_generated_conversations_are_accepted() -> None:
 
 @pytest.mark.slow
 @pytest.mark.generated
+@pytest.mark.full
 def test_w7_windows_of_generated_conversations_keep_the_rules_that_no_package_checks() -> None:
     validation = ValidationRun(by_rules)
     read_made_up(range(examples(700)), validation)

@@ -44,6 +44,7 @@ def history(seed: int) -> list[Json]:
     return messages
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("template", TEMPLATES, ids=lambda each: each.model)
 def test_w1_the_real_prompt_stays_within_the_budget(template: Template) -> None:
     empty = fit([], model=template.model, budget=8_000, tools=TOOLS, warn=False)

@@ -141,6 +141,7 @@ def made_up(random: Random) -> list[Json]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("format", FORMATS)
 def test_any_slices_give_the_request_that_is_written_from_nothing(format: str) -> None:

@@ -174,6 +174,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
         yield rig
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "session",
     [
@@ -213,6 +214,7 @@ def test_four_turns_of_open_webui_are_one_chat(rig: Rig, option: Json) -> None:
     assert rig.run(Session("", partial(four_turns, **option), tokens_min=0)).misses == []
 
 
+@pytest.mark.full
 def test_two_users_with_the_same_greeting_have_two_chats(rig: Rig) -> None:
     def two_users(url: str, model: str) -> None:
         four_turns(url, model)

@@ -303,6 +303,7 @@ def test_a_limit_on_pictures_is_learned(plain: Model, node: RunningNode, keys: d
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_length_of_a_history_is_no_error(gateway: Gateway, model: Model):
     messages = run(1_000, "a line of the file\n" * 420)
     assert len(json.dumps(messages)) > 8_000_000
@@ -334,6 +335,7 @@ def test_without_a_store_responses_are_only_fitted(alone: Gateway, plain: Model)
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_an_app_may_do_its_own_trimming(plain: Model):
     plain.limit = 2_000
     with running_gateway(None, plain.url, "--truncation", "disabled") as gateway:

@@ -281,6 +281,7 @@ def with_passing_text(turns: int) -> Iterator[list[Json]]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w14_passing_text_does_not_move_the_beginning_of_a_window(window: Window):
     sent = [window(history) for history in with_passing_text(60)]
     assert 3 <= sum(new[: len(old) - 1] != old[:-1] for old, new in pairwise(sent)) <= 5

@@ -29,6 +29,7 @@ def certify(folder: Path, authority: Pair) -> None:
     (folder / "tls.crt").write_text(pair.certificate)
 
 
+@pytest.mark.full
 def test_a_new_authority_needs_no_restart(tmp_path: Path) -> None:
     def ask(method: str, path: str, authority: Pair) -> httpx.Response:
         trust = ssl.create_default_context(cadata=authority.certificate)

@@ -300,6 +300,7 @@ def test_a_question_whose_answer_did_not_reach_the_store_is_completed_later(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_operator_may_record_responses_with_store_false(
     store: Store, model: Model, node: RunningNode, keys: dict[str, str]
 ):

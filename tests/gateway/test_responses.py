@@ -225,6 +225,7 @@ def test_a_compaction_item_stands_for_its_history(gateway: Gateway, model: Model
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_store_erases_and_recalls_these_chats(
     model: Model, node: RunningNode, keys: dict[str, str], store: Store
 ):

@@ -272,6 +272,7 @@ def test_a_request_for_a_summary_arrives_whole_if_a_short_answer_fits(rig: Rig, 
     assert rig.sent == history
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(3))
 def test_a_generated_request_arrives_whole_or_is_answered_or_cannot_fit(rig: Rig, seed: int):
     random = Random(seed)

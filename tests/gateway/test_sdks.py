@@ -125,6 +125,7 @@ def test_a_framework_holds_a_long_chat_with_a_real_model(
             check_long_chat(model, store, gateway.url, keys["acme"], framework, mode, MODEL)
 
 
+@pytest.mark.full
 def test_a_real_server_names_its_limit(node: RunningNode, keys: dict[str, str]):
     with (
         running_llama(512) as llama,
@@ -143,6 +144,7 @@ def test_a_real_server_names_its_limit(node: RunningNode, keys: dict[str, str]):
 WRITE = '{"cmd": "echo 42 > result.txt"}'
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "calls"),
     [
@@ -222,6 +224,7 @@ def test_the_compliance_tests_pass_and_each_event_fits_the_schema(
     COMPLIANCE.run(SDKS / "check_events.py", file)
 
 
+@pytest.mark.full
 def test_the_example_of_the_page_works(gateway: Gateway, model: Model, keys: dict[str, str]):
     page = (ROOT / "docs/using/gateway.md").read_text("utf-8")
     [example] = re.findall(r"```py\n(.*?)```", page, re.DOTALL)

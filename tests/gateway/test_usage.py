@@ -161,6 +161,7 @@ def test_what_the_window_of_an_unstored_request_lacks_is_counted(
     assert 1 <= (left_out() - before) / (500 * (20 - kept)) < 1.5  # The model's count is estimated.
 
 
+@pytest.mark.full
 @pytest.mark.timeout(900)
 def test_the_totals_are_those_of_a_real_llama_server(
     node: RunningNode, keys: dict[str, str], store: Store

@@ -35,6 +35,7 @@ def test_the_policy_follows_the_script() -> None:
 
 
 @pytest.mark.slow  # it installs packages from npm
+@pytest.mark.full
 def test_the_pages_are_built_from_their_source(tmp_path: Path) -> None:
     if shutil.which("npm") is None:
         skip_outside_ci("Node.js 20 or later, with npm, is not installed")
@@ -49,6 +50,7 @@ def test_the_pages_are_built_from_their_source(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(1200)
 def test_people_can_use_the_console() -> None:
     """Its journeys in a browser, hostile content, and what axe-core finds."""

@@ -151,6 +151,7 @@ class Twins:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_h1_a_life_with_deltas_equals_one_with_whole_saves(tmp_path: Path) -> None:
     async with running(tmp_path) as (api, replica):
         for seed in range(max(len(FORMS), examples(150))):

@@ -116,6 +116,7 @@ EXAMPLES: dict[str, list[dict[str, Any]]] = {
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @pytest.mark.parametrize("format", EXAMPLES)
 @pytest.mark.parametrize("is_named", [True, False])
 async def test_w7_what_came_in_a_format_comes_back_equal(

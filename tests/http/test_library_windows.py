@@ -24,6 +24,7 @@ TOOLS = [{"type": "function", "function": {"name": "find", "parameters": {"type"
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @pytest.mark.parametrize("policy", POLICIES, ids=lambda policy: policy["strategy"])
 async def test_w13_fit_gives_a_nodes_window_in_every_format(tmp_path: Path, policy: Json) -> None:
     conversations, codes = read_conversations(SAMPLE), set()

@@ -95,6 +95,7 @@ def schema(request: pytest.FixtureRequest) -> Any:
 
 # The cases are made when the test runs, and not in every process that collects tests.
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.fuzz
 @settings(
     max_examples=EXAMPLES,

@@ -49,6 +49,7 @@ async def replace(one: Served, first: int, last: int, text: str, name: str = "c"
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @pytest.mark.parametrize(("before", "during"), [(15, 0), (50, 0), (15, 40), (50, 25)])
 @pytest.mark.parametrize(
     ("usual", "other"),

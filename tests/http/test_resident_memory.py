@@ -86,6 +86,7 @@ async def receive(stream: aiohttp.ClientResponse, size: int) -> None:
     [(40, 5, False, False), (200, 1, True, False), (200, 2, False, True)],
     ids=["replayed photos", "a live photo", "replayed long texts"],
 )
+@pytest.mark.full
 async def test_s1_streams_hold_no_copies_of_their_messages(
     tmp_path: Path, streams: int, count: int, is_live: bool, is_text: bool
 ) -> None:
@@ -112,6 +113,7 @@ async def test_s1_streams_hold_no_copies_of_their_messages(
     assert peak - before < 64, "the default of in_flight_bytes_max"
 
 
+@pytest.mark.full
 async def test_s1_a_small_node_serves_all_models_in_turn(tmp_path: Path) -> None:
     async with measured_node(tmp_path, "256MiB") as node:
         before = node.reset_peak()

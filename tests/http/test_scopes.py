@@ -135,6 +135,7 @@ async def received(api: Api, method: str, path: str, body: Any, headers: dict[st
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("scopes", [*SCOPES, "ticket"])
 async def test_s5_no_route_shows_a_key_more_than_its_scopes_allow(
     scopes: str, tmp_path: Path

@@ -238,6 +238,7 @@ async def test_streams_above_the_limit_get_503_with_retry_after() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_the_stream_of_a_slow_client_is_closed_without_slowing_others() -> None:
     service = ControlledService()
     limits = HttpLimits(stream_write_timeout_s=0.2)

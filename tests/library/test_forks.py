@@ -46,6 +46,7 @@ print(window().used_tokens)
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("call", "place"),
     [

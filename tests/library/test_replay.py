@@ -325,6 +325,7 @@ def replay(folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_command_prints_a_table_draws_it_and_says_what_to_do(tmp_path: Path) -> None:
     pytest.importorskip("genai_prices", reason="needs the extra `replay`")
     (tmp_path / "chats").write_text(f'{json.dumps({"messages": session(40)})}\n{{"messages": 1}}\n')
@@ -351,6 +352,7 @@ def test_the_command_prints_a_table_draws_it_and_says_what_to_do(tmp_path: Path)
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_several_processes_give_the_same_json_for_several_policies(tmp_path: Path) -> None:
     pytest.importorskip("genai_prices", reason="needs the extra `replay`")
     for steps in 15, 20, 25:

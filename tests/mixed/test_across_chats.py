@@ -65,6 +65,7 @@ def test_h8_s6_quotes_and_profiles_follow_their_sources_also_after_a_restore(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(3))
 async def test_h8_s6_quotes_and_profiles_follow_their_sources_also_after_a_failover(
     tmp_path: Path, seed: int
@@ -88,6 +89,7 @@ async def test_h8_s6_quotes_and_profiles_follow_their_sources_also_after_a_failo
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.crash
 @pytest.mark.parametrize("seed", seeds(10))
 def test_h8_s6_profiles_hold_on_three_nodes_whose_leaders_are_killed(

@@ -114,6 +114,7 @@ def test_w1_w2_w8_h8_hold_with_every_strategy(tmp_path: Path, seed: int) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(4))
 def test_w5_commands_have_the_same_effect_on_a_copy_of_the_state_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -166,6 +167,7 @@ def test_h8_recall_does_not_keep_an_erased_message_inside_a_providers_summary(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(10))
 def test_w1_w2_w8_h8_hold_when_old_messages_come_from_the_archive(
     tmp_path: Path, seed: int
@@ -214,6 +216,7 @@ class KillingApi(Api):
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.crash
 @pytest.mark.parametrize("seed", seeds(10))
 def test_w1_w2_w8_h8_hold_on_three_nodes_whose_leaders_are_killed(

@@ -31,6 +31,7 @@ def served(node: RunningNode, model: Model, key: str) -> Iterator[tuple[list[Gat
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(5))
 def test_w1_h8_the_model_gets_its_own_history_after_any_operation(tmp_path: Path, seed: int):
     backup, file = str(tmp_path / "backup"), tmp_path / "keys.jsonl"
@@ -60,6 +61,7 @@ def test_w1_h8_the_model_gets_its_own_history_after_any_operation(tmp_path: Path
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(5))
 def test_s8_callers_who_share_a_key_stay_apart_and_are_stored_once(tmp_path: Path, seed: int):
     random, port = Random(seed), str(free_port())

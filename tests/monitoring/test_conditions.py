@@ -32,7 +32,7 @@ from support.monitoring.grafana import Dashboard
 from support.monitoring.prometheus import DOCS, Prometheus, program, prometheus
 from support.nodes.processes import PlainNode, clean_environment, plain_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
+pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.needs_root]
 
 DEADLINE_S = 60.0
 STREAMS_MAX = 2

@@ -31,7 +31,7 @@ from support.monitoring.grafana import Dashboard, Tile
 from support.monitoring.prometheus import SYMPTOMS, Prometheus, prometheus, with_short_rates
 from support.nodes.processes import running_node
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 NOW = "2030-01-01T00:00:00Z"
 RESOURCE: dict[str, Any] = {

@@ -144,6 +144,7 @@ N1, OTHER_N1 = f'{OURS},instance="n1"', f'{OTHER},instance="n1"'
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_each_alert_fires_in_its_condition_and_only_there(tmp_path: Path) -> None:
     known = {rule["alert"].removeprefix("ContextStore"): rule for rule in rules()}
     assert set(known) == {*CONDITIONS, "Down"}

@@ -66,6 +66,7 @@ async def change_password(dsn: str, password: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_wrong_passwords_are_reported_and_right_ones_need_no_restart(tmp_path: Path) -> None:
     async with endpoint(models) as model:
         await asyncio.to_thread(break_and_heal, tmp_path, model.url)

@@ -42,6 +42,7 @@ def run_job(spec: dict[str, Any], folder: Path, url: str) -> job_state.JobState:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) -> None:
     destination = {"persistentVolumeClaim": {"claimName": "backups"}}
     spec = {"backup": {"destination": destination, "retention": {"keepLast": 1}}}
@@ -78,6 +79,7 @@ def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) 
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_job_whose_backup_lacks_a_corrupt_file_succeeds_and_says_so(tmp_path: Path) -> None:
     spec = {"backup": {"destination": {"persistentVolumeClaim": {"claimName": "backups"}}}}
     cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})

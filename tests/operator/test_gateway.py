@@ -125,6 +125,7 @@ def test_the_number_of_pods_is_left_to_whoever_has_scaled_them() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_gateway_is_deployed_reported_and_removed(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,6 +89,7 @@ CRASH_POINTS = (
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("point", CRASH_POINTS)
 def test_an_operator_that_dies_at_any_point_continues(run: Run, point: str) -> None:
     """It dies each of the first three times that it gets there."""
@@ -222,6 +223,7 @@ def test_an_existing_nodes_secret_is_never_generated_again(run: Run) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_rotation_replaces_the_nodes_secret_once_all_have_the_new_one(
     run: Run,
 ) -> None:

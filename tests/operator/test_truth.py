@@ -68,6 +68,7 @@ CHANGES: list[dict[str, Any]] = [
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_ready_means_that_every_pod_runs_the_change(run: Run) -> None:
     async def check(operator: Operator) -> None:
         spec: dict[str, Any] = {"replicas": 3}

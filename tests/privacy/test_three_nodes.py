@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 ANA = Selector("", {"user": "ana"})
 
 
+@pytest.mark.full
 def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -55,6 +55,7 @@ def sdk_names(source: str, names: set[str]) -> set[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_no_other_file_names_a_part_of_an_sdk(names: set[str]) -> None:
     found = {
         name: spelled

@@ -94,6 +94,7 @@ def costly(uses: list[Use], effort: int) -> dict[str, str]:
     }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("effort", [QUICK, pytest.param(THOROUGH, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("package", [Path(each).name for each in PACKAGES])
 def test_four_times_the_input_costs_at_most_eight_times_the_work(package: str, effort: int) -> None:
@@ -103,6 +104,7 @@ def test_four_times_the_input_costs_at_most_eight_times_the_work(package: str, e
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_each_exemption_and_each_sample_is_needed() -> None:
     exempt = [use for use in product_uses() if use.name in EXEMPT]
     assert costly(exempt, THOROUGH).keys() == EXEMPT.keys()

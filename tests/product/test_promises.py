@@ -49,6 +49,22 @@ def test_the_tests_that_a_promise_names_exist(number: str, tests: list[str]) -> 
         assert name in names, f"{number} names {test}, which does not exist"
 
 
+@pytest.mark.parametrize(("number", "tests"), promises())
+def test_a_plain_run_of_ci_tests_each_promise(number: str, tests: list[str]) -> None:
+    assert not all(map(is_marked_full, tests)), f"only `.ci/run --full` tests {number}"
+
+
+def is_marked_full(test: str) -> bool:
+    path, _, name = test.partition("::")
+    marks: list[ast.expr] = []
+    for node in ast.walk(ast.parse((ROOT / path).read_text(encoding="utf-8"))):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name == name:
+            marks += node.decorator_list
+        elif isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "pytestmark":
+            marks.append(node.value)
+    return any("mark.full" in ast.unparse(mark) for mark in marks)
+
+
 def test_every_number_in_the_source_is_explained() -> None:
     explained = set(re.findall(r"^- \*\*([A-Z]\d+)\*\* ", PAGE + RULES, re.MULTILINE))
     named = {

@@ -63,6 +63,7 @@ class Writer(threading.Thread):
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_s4_the_cluster_secret_changes_under_load_without_a_lost_write(tmp_path: Path) -> None:
     mine = tmp_path / "secret"
     assert run_command("cluster", "init", str(mine)).returncode == 0

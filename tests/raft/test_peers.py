@@ -136,6 +136,7 @@ ENTRIES = st.lists(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @settings(max_examples=150)
 @given(st.data())
 def test_random_messages_never_break_the_process(data: st.DataObject) -> None:

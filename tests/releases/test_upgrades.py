@@ -214,6 +214,7 @@ def single_node(version: tuple[str, ...], data: Path) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("then", [COMMAND, NEXT], ids=["old", "next"])
 def test_b5_a_kill_during_a_migration_loses_nothing(then: tuple[str, ...], tmp_path: Path) -> None:
     """The log and three state databases are migrated one by one. Each start gets one further."""
@@ -235,6 +236,7 @@ def test_b5_a_kill_during_a_migration_loses_nothing(then: tuple[str, ...], tmp_p
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_b5_the_next_version_restores_the_old_backup(tmp_path: Path) -> None:
     release = releases()[-1]
     backup = str(release.unpack("backup", tmp_path))
@@ -248,6 +250,7 @@ def test_b5_the_next_version_restores_the_old_backup(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w5_s4_replicas_stay_identical_during_a_rolling_upgrade(tmp_path: Path) -> None:
     compared = 0
     with start_fleet(tmp_path) as fleet, Writers(fleet) as writers:

@@ -76,6 +76,7 @@ def test_refused_commands_leave_the_queue(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_log_in_memory_and_on_disk_stays_bounded(tmp_path: Path) -> None:
     """P7: the log is truncated as the state becomes durable, so its file and WAL do not grow with
     the load."""

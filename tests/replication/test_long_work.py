@@ -25,6 +25,7 @@ STEP = {"message": {"role": "user", "content": "word " * 30_000}}
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [

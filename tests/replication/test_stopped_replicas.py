@@ -114,6 +114,7 @@ async def check_report(node: NodeLife, hurt: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("shard", [0, SYSTEM_SHARD], ids=["shard 0", "system"])
 def test_a_defect_stops_only_its_replica(

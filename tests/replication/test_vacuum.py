@@ -215,6 +215,7 @@ def test_a_vacuum_works_in_steps_between_flushes(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_no_fragment_stays_of_500_among_1000_interleaved_conversations(tmp_path: Path) -> None:
     """SQLite moves rows between pages as they grow. Before 3.55 it left copies behind."""
 

@@ -86,6 +86,7 @@ def test_h7_a_node_whose_log_has_lost_a_message_does_not_start(tmp_path: Path) -
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 def test_h7_random_damage_gives_a_right_response_or_a_clear_error(tmp_path: Path) -> None:
     async def check() -> None:

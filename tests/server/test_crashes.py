@@ -11,6 +11,7 @@ from support.fault_runs.crash_run import CrashRun
 pytestmark = [pytest.mark.crash, pytest.mark.slow]
 
 
+@pytest.mark.full
 def test_h1_kills_under_load_neither_lose_nor_repeat_acknowledged_messages(tmp_path: Path) -> None:
     """H1, H2, H4, W5: SIGKILL at random moments, also during a start, and a normal stop at the
     end."""

@@ -86,6 +86,7 @@ async def append_random(node: NodeLife, context_id: str, size_bytes: int) -> Non
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.needs_root
 @pytest.mark.parametrize("shards", [1, 32])
 def test_a_disk_is_filled_and_freed_three_times(small_disk: Path, shards: int) -> None:

@@ -119,6 +119,7 @@ class Shaken:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", seeds(20))
 def test_w5_a_disturbed_node_responds_like_an_undisturbed_one(tmp_path: Path, seed: int) -> None:

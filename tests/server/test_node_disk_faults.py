@@ -89,6 +89,7 @@ class Writer:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.needs_root
 def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_disk: Path) -> None:
     """P10, H1, H4: writes get 503 while the disk is full, and no acknowledged one is lost. The node

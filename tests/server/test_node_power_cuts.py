@@ -10,6 +10,7 @@ pytestmark = pytest.mark.crash
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_h3_power_cuts_neither_lose_nor_repeat_acknowledged_messages() -> None:
     """H1, H2, H3, H4, W5: a cut may happen at any write or sync, also during a start. It keeps,
     drops or tears each unsynced write."""
@@ -26,6 +27,7 @@ def test_h3_power_cuts_neither_lose_nor_repeat_acknowledged_messages() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("log", "state"), [("OFF", "OFF"), ("OFF", "NORMAL"), ("NORMAL", "NORMAL"), ("FULL", "OFF")]
 )

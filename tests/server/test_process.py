@@ -227,6 +227,7 @@ def test_s5_requests_need_a_key_of_the_key_file_that_is_not_revoked(tmp_path: Pa
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["serve", "gateway --upstream=http://127.0.0.1:1"])
 def test_sighup_during_the_start_does_not_end_a_service(command: str, tmp_path: Path) -> None:
     def wait_for(pattern: str) -> None:

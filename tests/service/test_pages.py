@@ -67,6 +67,7 @@ async def ask(node: NodeLife, query: Query) -> Page:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     stored=st.integers(0, 20),

@@ -65,6 +65,7 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 def test_w8_patched_windows_equal_those_written_from_nothing(tmp_path: Path) -> None:
     async def check() -> None:
@@ -77,6 +78,7 @@ def test_w8_patched_windows_equal_those_written_from_nothing(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w8_any_node_patches_a_window_through_restarts_and_changes_of_leader(
     tmp_path: Path,
 ) -> None:

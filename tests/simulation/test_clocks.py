@@ -19,6 +19,7 @@ NOW_MS = 50 * YEAR_MS
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @pytest.mark.parametrize("jump_ms", [YEAR_MS, -YEAR_MS])
 @pytest.mark.parametrize("is_one_down", [False, True])
 def test_s7_a_wrong_clock_stamps_nothing_and_gives_up_its_shards(

@@ -194,6 +194,7 @@ def test_a_write_and_a_read_wake_a_quiesced_group() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_s3_a_quiesced_group_replaces_a_dead_leader() -> None:
     """A broken connection shows the death. If the process is paused or its machine isolated, the
     missing heartbeats do."""
@@ -266,6 +267,7 @@ def test_a_member_that_missed_writes_catches_up_with_a_quiesced_group() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_restarted_member_wakes_a_quiesced_group() -> None:
     """The other members refuse it their votes, as they have a leader. But a member that refuses a
     vote wakes, and then the leader sends to all members again."""

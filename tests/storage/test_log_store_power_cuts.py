@@ -243,6 +243,7 @@ def _as_model(view: View) -> Model:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_p9_a_power_cut_while_a_start_rewrites_the_wal_loses_nothing() -> None:
     """P9: committed data is never overwritten in place, because a torn sector would destroy the
     only copy."""

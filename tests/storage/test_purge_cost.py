@@ -74,6 +74,7 @@ async def written_bytes(node: NodeLife, deletion: Awaitable[object]) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.skipif(not IO.exists(), reason="the bytes that a process writes are in Linux's /proc")
 def test_a_purge_and_an_erasure_write_at_most_twice_as_much_in_a_large_shard(
     tmp_path: Path,

@@ -237,6 +237,7 @@ def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: State
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_vacuum_removes_purged_bytes_from_the_files(store: StateStore, tmp_path: Path) -> None:
     """After purge, sweep and checkpoint no file holds a byte of it."""
     flush = changes(1)

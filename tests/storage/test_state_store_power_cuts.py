@@ -67,6 +67,7 @@ class Life:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("chunk", seeds(20))
 def test_h3_after_a_power_cut_the_state_matches_its_applied_index(chunk: int) -> None:

@@ -221,6 +221,7 @@ def everything(admin: Caller, prefix: str) -> list[Any]:
     ]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("first", [0, 1])
 def test_s6_on_no_route_a_tenant_sees_or_changes_anything_of_another(
     cluster: TenantCluster, tenants: list[Caller], first: int

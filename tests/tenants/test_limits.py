@@ -184,6 +184,7 @@ async def test_a_write_that_is_stored_but_not_finished_does_not_count_twice() ->
     assert await second == 60_000
 
 
+@pytest.mark.full
 def test_the_storage_limit_holds_after_the_death_of_a_node_and_a_restart(tmp_path: Path) -> None:
     with tenant_cluster(tmp_path) as cluster:
         tenant = cluster.tenant("kept:", storage_bytes=LIMIT)

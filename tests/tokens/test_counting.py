@@ -36,6 +36,7 @@ def compact(part: object) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
 @settings(max_examples=examples(400))

@@ -37,6 +37,7 @@ def check(name: str, text: str) -> None:
 
 
 @pytest.mark.sampled
+@pytest.mark.full
 @each_table
 def test_a_table_counts_languages_code_and_odd_characters_as_tiktoken(name: str) -> None:
     random = Random(0)
@@ -56,6 +57,7 @@ def test_a_table_counts_generated_text_as_tiktoken(name: str, pieces: list[str])
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @each_table
 @pytest.mark.parametrize("alphabet", ["a", string.ascii_lowercase])
 def test_a_table_counts_a_megabyte_without_a_blank_as_tiktoken(name: str, alphabet: str) -> None:
@@ -63,6 +65,7 @@ def test_a_table_counts_a_megabyte_without_a_blank_as_tiktoken(name: str, alphab
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @each_table
 def test_a_table_splits_at_the_same_characters_as_tiktoken(name: str) -> None:
     """Each has its own copy of Unicode's tables, and an update may bring new letters to one."""

@@ -91,6 +91,7 @@ TEXTS = st.lists(NEIGHBOURS, max_size=40).map("".join) | st.text(max_size=60)
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @each_encoding
 @settings(max_examples=examples(1500))
 @given(texts=st.lists(TEXTS, max_size=6))

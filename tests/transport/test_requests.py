@@ -121,6 +121,7 @@ def test_a_late_response_is_ignored(run: Run) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_an_unsent_request_is_unavailable_after_its_timeout(run: Run) -> None:
     async def check(stack: AsyncExitStack) -> None:
         one, two, proxy = await pair_through_proxy(stack)

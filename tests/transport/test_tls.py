@@ -118,6 +118,7 @@ def test_a_certificate_of_another_host_is_refused(run: Run, three: list[Machine]
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_authority_can_be_replaced_while_nodes_run(run: Run, three: list[Machine]) -> None:
     """In the operator's order: trust both authorities, use the new certificates, trust only the new
     authority. The nodes read their files one after the other."""

@@ -88,6 +88,7 @@ MISTAKES = {
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("fault", MISTAKES)
+@pytest.mark.full
 def test_a_mistake_in_a_recipe_is_found(fault: str, short: Harness) -> None:
     right = RUNS["library/loop/claude"]
     variant = Variant(replace={**right.variant.replace, **dict([MISTAKES[fault]])})
