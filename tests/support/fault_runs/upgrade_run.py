@@ -108,7 +108,7 @@ class UpgradeRun(ClientRun):
         """Keep compacting windows, with tools, pauses, erasures and changes of the budget."""
         rng = Random(kind)
         for number in itertools.count():
-            chat, minutes = store.context(f"{kind}-{number}", budget=2_000), 0
+            chat, minutes = store.context(f"long-{kind}-{number}", budget=2_000), 0
             for message in chat_messages(rng, kind):
                 if self._stop.is_set():
                     return
