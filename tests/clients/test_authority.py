@@ -24,7 +24,7 @@ APP = """
 import { Store } from "contextstore-client";
 const chat = new Store({ retryMs: 0 }).context("typescript");
 await chat.append({ role: "user", content: "Grüße" });
-for await (const event of chat.follow({ fromSeq: 1 })) {
+for await (const event of chat.follow({ afterSeq: 0 })) {
   if (JSON.stringify(event).includes("Grüße")) break;
 }
 await chat.window("openai");
