@@ -285,7 +285,7 @@ def _is_text(message: Message) -> bool:
     return (
         len(parts) == 1
         and len(parts[0]) == 2
-        and "text" in parts[0]
+        and parts[0]["type"] == "text"
         and message["role"] in ("user", "assistant", "system")
     )
 
