@@ -19,7 +19,7 @@ import msgspec
 
 from context_windows.formats.originals import added_fields
 from context_windows.messages.outputs import contents
-from context_windows.messages.parts import MEDIA, RESULT, Piece, part_kind
+from context_windows.messages.parts import MEDIA, RESULT, TEXT, Piece, part_kind
 from context_windows.messages.shapes import Message, Part
 
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
@@ -186,6 +186,19 @@ def unknown_fields(message: Message) -> dict[str, Any]:
         return {}
     found = added_fields(source, RESPONSE_FIELDS)
     return {name: value for name, value in found if value and name not in TRANSLATED}
+
+
+def sets_output_config(message: Message) -> bool:
+    """Whether this is a system message for Claude that changes a setting such as the effort. It
+    needs no text, and is then valid in any position."""
+    return message["role"] == SYSTEM and "output_config" in unknown_fields(message)
+
+
+def is_bare_setting(turn: Turn) -> bool:
+    """Whether the turn is such a message without any text."""
+    if turn.speaker != SYSTEM or not sets_output_config(turn.message):
+        return False
+    return all(piece.kind == TEXT and not piece.text.strip() for piece in turn.pieces)
 
 
 def counted_fields(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:

@@ -11,6 +11,7 @@ from operator import attrgetter
 import msgspec
 
 from context_windows.formats.reading.usage import TokenUsage
+from context_windows.formats.turns import sets_output_config
 from context_windows.messages.file_stubs import by_digests, key_field
 from context_windows.messages.parts import (
     CALL_AND_RESULT,
@@ -102,6 +103,12 @@ def prepare_message(
         )
     else:
         infos = _describe_parts(parts, part_tokens, output_tokens)
+    if (
+        infos
+        and infos[0].blank
+        and sets_output_config({"role": message.role, "source": message.source})
+    ):
+        infos = (msgspec.structs.replace(infos[0], blank=False), *infos[1:])
     if cut_tokens or bare_tokens:
         infos = _with_shortened_costs(infos, cut_tokens, bare_tokens)
     tokens = message.token_count

@@ -25,9 +25,11 @@ from context_windows.formats.turns import (
     Turn,
     count_controls,
     has_foreign_media,
+    is_bare_setting,
     left_out,
     request_fields,
     sole_original,
+    unknown_fields,
 )
 from context_windows.messages.media import IMAGE_TYPES, PDF, Media, decoded_text
 from context_windows.messages.outputs import contents
@@ -147,8 +149,14 @@ def _write_turns(
     written: list[_PreparedMessage] = []
     for turn in grouped.turns:
         speaker = turn.speaker
+        if is_bare_setting(turn):
+            written.append((speaker, list(turn.pieces), []))
+            systems.append(turn.message)
+            continue
         blocks = _blocks(turn.pieces, speaker, omitted, unpaired)
-        is_leading_system = speaker == SYSTEM and not (written or boundary.role)
+        is_leading_system = speaker == SYSTEM and not (
+            boundary.role or any(each[2] for each in written)
+        )
         if is_leading_system and rules.system_messages != "anywhere":
             system += blocks
             continue
@@ -177,8 +185,8 @@ def _joins_previous(
         if boundary.role == speaker and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
             raise CrossesBoundary
         return False
-    role, pieces, _ = written[-1]
-    if role != speaker or rules.is_history:
+    role, pieces, blocks = written[-1]
+    if role != speaker or not blocks or rules.is_history:
         return False
     last, first = pieces[-1], turn.pieces[0]
     is_apart = _is_apart(last, speaker) or _is_apart(first, speaker)
@@ -195,6 +203,12 @@ def _is_apart(piece: Piece, role: str) -> bool:
 def _message(
     role: str, pieces: list[Piece], blocks: list[Part], omitted: Omissions
 ) -> dict[str, Any]:
+    if not blocks:
+        return {
+            "role": role,
+            "content": [],
+            "output_config": unknown_fields(pieces[0].message)["output_config"],
+        }
     omitted.add_joined(pieces)
     original = sole_original(pieces)
     if original is None:
@@ -432,7 +446,7 @@ def system_before_user(
     adjusted = []
     for message, after in zip(messages, roles[1:], strict=True):
         origin = next(stored) if message["role"] == SYSTEM else None
-        if has_begun and origin is not None and after == USER:
+        if has_begun and origin is not None and after == USER and message.get("content") != []:
             message = {**message, "role": USER}
             omitted.add_message(origin, "role_changed", AS_USER)
         has_begun = has_begun or message["role"] != SYSTEM

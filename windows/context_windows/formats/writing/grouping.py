@@ -9,6 +9,7 @@ unless they contain the result of an older tool call.
 """
 
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Any
 
 from context_windows.formats.omissions import AS_USER, Omissions
@@ -31,6 +32,8 @@ from context_windows.formats.turns import (
     GroupedTurns,
     LastTurn,
     Turn,
+    is_bare_setting,
+    sets_output_config,
     unknown_fields,
 )
 from context_windows.messages.cuts import CUT_TEXT, HINTED_CUT_TEXT
@@ -51,6 +54,7 @@ from context_windows.messages.parts import (
     TEXT,
     Piece,
     is_hosted,
+    summary_provider,
     text_piece,
     to_pieces,
 )
@@ -218,6 +222,9 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
         is_taken = target.format in _WITH_BLANKS and target.rules.openai_features
         if original is not None and (is_signed or (is_taken and len(piece.message["parts"]) > 1)):
             return True
+        is_alone = target.format == "anthropic" and len(message["parts"]) == 1
+        if is_alone and target.takes_tool_changes and sets_output_config(message):
+            return True
         omitted.add(piece, "blank", "blank text")
         return False
 
@@ -365,6 +372,10 @@ def _finished(
         return GroupedTurns([turn for turn in turns if turn.pieces or turn.calls], boundary)
     _drop_orphaned_reasoning(turns, omitted)
     turns = [turn for turn in turns if turn.pieces]
+    if target.format == "anthropic":
+        turns = _from_signed_summary(turns, boundary, omitted)
+    if turns and is_bare_setting(turns[-1]):
+        boundary.is_firm = False  # Where later system text may stand depends on the turn before.
     waiting = _close_calls(turns, boundary, omitted)
     if waiting:
         _move_waiting_calls_last(turns, rules, omitted)
@@ -372,7 +383,8 @@ def _finished(
     turns, prompt_length = _place_system_turns(turns, rules, boundary, omitted)
     if not boundary.has_begun and prompt_length < len(turns):
         boundary.has_begun = True
-        _add_opening(turns, prompt_length, rules, omitted)
+        if not (target.format == "anthropic" and _is_signed_summary(turns[prompt_length])):
+            _add_opening(turns, prompt_length, rules, omitted)
     if turns:
         boundary.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
         if boundary.turn == (ASSISTANT, False):
@@ -381,6 +393,28 @@ def _finished(
         turns = for_template(turns, rules, boundary, omitted)
     boundary.ends_with = _ends_with(turns, boundary.ends_with)
     return GroupedTurns(turns, boundary, waiting)
+
+
+def _from_signed_summary(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Turn]:
+    """Drop the conversation before Claude's signed summary of it, which must be the first
+    message."""
+    start = max([at for at, turn in enumerate(turns) if _is_signed_summary(turn)], default=None)
+    if start is None:
+        return turns
+    if boundary.has_begun or boundary.role:
+        raise CrossesBoundary
+    prompt = [*takewhile(lambda turn: turn.speaker == SYSTEM, turns[:start])]
+    for turn in filter(lambda turn: not is_bare_setting(turn), turns[len(prompt) : start]):
+        for piece in (*turn.pieces, *turn.results):
+            omitted.add(piece, "superseded", "a message that Claude's summary replaces")
+    texts = [turn for turn in prompt if not is_bare_setting(turn)]
+    return [*texts, turns[start], *filter(is_bare_setting, turns[:start]), *turns[start + 1 :]]
+
+
+def _is_signed_summary(turn: Turn) -> bool:
+    first = turn.pieces[0]
+    is_signed = not first.is_refused and bool(first.part.get("signature"))
+    return is_signed and summary_provider(first.part) == "anthropic"
 
 
 def _drop_orphaned_reasoning(turns: list[Turn], omitted: Omissions) -> None:
@@ -419,7 +453,10 @@ def _place_system_turns(
         while prompt_length < len(others) and others[prompt_length].speaker == SYSTEM:
             prompt_length += 1
     if rules.system_messages != "anywhere":
-        _place_system_text(others, prompt_length, boundary.turn, rules, omitted)
+        texts = [turn for turn in others[prompt_length:] if not is_bare_setting(turn)]
+        _place_system_text(
+            [*others[:prompt_length], *texts], prompt_length, boundary.turn, rules, omitted
+        )
     if len(others) < len(turns):
         turns = _place_tool_changes(turns, boundary, omitted)
     return turns, prompt_length
