@@ -145,3 +145,6 @@ def _notes(rows: list[Row]) -> Iterator[str]:
             yield f'"{name}" is over the budget in {score.over_budget:,} of {score.calls:,} calls.'
         if score.split:
             yield f'"{name}" separates a call from its result in {score.split:,} calls.'
+    yield "\nCalls with a reply without its question, and a report without a sign of its calls:"
+    for name, score, *_ in rows[1:]:
+        yield f"  {name}: {score.bare_replies:,} and {score.bare_reports:,} of {score.calls:,}"

@@ -18,6 +18,7 @@ from context_windows.messages.parts import CALL, call_and_result
 from context_windows.preparation.histories import History
 from context_windows.replay import methods
 from context_windows.replay.contents import Content, View
+from context_windows.replay.misreadings import Reader
 from context_windows.replay.needs import names_in
 from context_windows.replay.prices import Prices
 from context_windows.replay.prompt_caches import PromptCache
@@ -62,6 +63,10 @@ class Score:
     """The number of the user's typed messages in the recorded agent's window, summed over all
     calls."""
     kept_typed: int = 0
+    bare_replies: int = 0
+    """The number of requests with a user's reply that lacks its question."""
+    bare_reports: int = 0
+    """The number of requests with an answer that has lost all its calls, without a sign of them."""
 
     def __add__(self, other: "Score") -> "Score":
         return Score(*map(add, astuple(self), astuple(other)))
@@ -88,6 +93,7 @@ class _Run:
         longest = len(self._prepared) + 2 * len(recording.calls)
         self._numbered = History(self._prepared.__getitem__, range(1, longest + 1))
         self._history: list[Item] = []
+        self._reader = Reader(recording.contents)
         self._calls: set[str] = set()
         """The ids of all tool calls in the history."""
         self._answered: set[str] = set()
@@ -118,6 +124,9 @@ class _Run:
                 window = method(self._history)
             self._send(window)
             self._count_faults()
+            replies, reports = self._reader.check(window)
+            score.bare_replies += bool(replies)
+            score.bare_reports += bool(reports)
         return score
 
     def _method(self, name: str) -> methods.Method:
@@ -134,6 +143,7 @@ class _Run:
     def _grow(self, length: int) -> None:
         for item in self._numbered[len(self._history) : length]:
             self._history.append(item)
+            self._reader.add(item)
             if not item.is_plain and not item.is_blank():
                 content = self._recording.contents.of(item)
                 self._calls |= content.calls
