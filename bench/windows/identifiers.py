@@ -151,7 +151,7 @@ def has_word(text: str, value: str) -> bool:
 def prepare(history: Sequence[Message], method: Compression | None) -> Sequence[PreparedMessage]:
     bodies = [msgspec.Raw(msgspec.json.encode(each)) for each in history]
     read = [read_message(body, "openai", "", 0, HttpLimits()) for body in bodies]
-    strategy = Strategy(identifiers=True, compress=method)
+    strategy = Strategy(is_auto=True, identifiers=True, compress=method)
     return prepare_all(read, DEFAULT_TOKENIZER, False, strategy=strategy)
 
 

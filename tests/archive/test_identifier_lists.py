@@ -52,7 +52,7 @@ def test_b3_h8_lists_and_compressed_results_are_restored_and_erased(
             task = {"message": {"role": "user", "content": "Refund."}}
             assert (await old_api.call("POST", f"{PATH}/messages", task)).status < 300
             window = await take_steps(old_api, range(100, 115))
-            assert "order_id: ORD-100, ORD-101" in window["messages"][0]["parts"][0]["text"]
+            assert "order_id: ORD-100, ORD-101" in window["messages"][1]["parts"][0]["text"]
             ranges = (await old_api.get(f"{PATH}/context?explain=true")).json["explanation"]
             first = next(each for each in ranges if "identifiers" in each)
             assert first["identifiers"][0] == "ORD-100" and ranges[-1]["saved_tokens"]

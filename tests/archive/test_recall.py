@@ -39,7 +39,12 @@ def test_h8_a_trimmed_message_is_recalled_restored_and_erased_with_its_block(
             archived_node(tmp_path / "old", dsn, tail_keep=0) as old,
             http_api(old.service) as old_api,
         ):
-            await call(old_api, "PUT", "", {"token_budget": 400, "policy": {"recall": {}}})
+            await call(
+                old_api,
+                "PUT",
+                "",
+                {"token_budget": 400, "policy": {"strategy": "last_n", "recall": {}}},
+            )
             await say(old_api, f"My locker has the code {MARKER}.", *["Rain again. " * 9] * 20)
             await old.archived()
 

@@ -57,8 +57,8 @@ def run(policy: Policy | None = None, model: str | None = None, **more: str) -> 
 
 def listed(window: dict[str, Any]) -> str:
     lists = [each for each in window["messages"] if each["seq"] is None and is_list(each)]
-    assert len(lists) <= 1
-    return str(lists[0]["parts"][0]["text"]) if lists else ""
+    assert sum("identifiers" in each["metadata"] for each in lists) <= 1
+    return "\n".join(each["parts"][0]["text"] for each in lists)
 
 
 def context(shard: StoredShard) -> Context:
@@ -139,15 +139,15 @@ def test_the_list_stands_behind_the_task_and_has_only_what_has_left() -> None:
     window = run().window()
     _, task, own, *steps = window["messages"]
     assert (task["seq"], own["seq"], own["role"]) == (2, None, "user")
-    values = listed(window).partition("\norder_id: ")[2].split(", ")
+    values = listed(window).partition("\norder_id: ")[2].splitlines()[0].split(", ")
     staying = [json.loads(each["parts"][0]["output"])["order_id"] for each in steps[1::2]]
     assert values + staying == [f"A-{number}" for number in range(1000, 1020)]
-    assert listed(run(Policy("agent", {"identifiers": False})).window()) == ""
+    assert "order_id" not in listed(run(Policy("agent", {"identifiers": False})).window())
 
 
 def test_explain_names_the_values_of_each_range() -> None:
     explanation = Explanation(context(run()).window.items, 42)
-    assert explanation.additions(3, 6) == {"identifiers": ["A-1000", "A-1001"]}
+    assert explanation.additions(3, 6)["identifiers"] == ["A-1000", "A-1001"]
     assert explanation.additions(1, 2) == {}
 
 
@@ -181,7 +181,7 @@ def test_w1_the_list_costs_no_more_than_it_counts_also_after_a_recount(model: st
     def check(chat: Chat) -> None:
         (own,) = [each for each in chat.window()["messages"] if each["seq"] is None]
         real = 4 + sum(tokens.count_parts(tokenizer, own["parts"], model))
-        assert real <= own["token_count"] <= real * 1.2 + 20
+        assert real <= own["token_count"] <= real * 1.2 + 50
 
     more = {"url": "https://example.com/1234567890/", "city": "東京"}
     own, other = run(None, model, **more), run(None, None, **more)

@@ -15,7 +15,7 @@ from support.disks.stored_shard import StoredShard
 
 def test_a_replay_ends_with_the_window_of_a_context_with_the_same_settings() -> None:
     shard, whole = StoredShard(), StoredShard()
-    shard.put(token_budget=200)
+    shard.put(token_budget=600)
     whole.put(token_budget=100_000)
     rewrites = set()
     for _ in range(30):
@@ -25,9 +25,9 @@ def test_a_replay_ends_with_the_window_of_a_context_with_the_same_settings() -> 
             rewrites.add(shard.window()["rewritten_version"])
     context = whole.context("c")
     assert context is not None
-    plan = replace(shard.machine.live_plan(context, NEWEST_RULES), budget=200)
+    plan = replace(shard.machine.live_plan(context, NEWEST_RULES), budget=600)
     replay = Trial(context.window.items, plan)
-    assert [item.seq for item in replay.window.items] == shard.seqs()
+    assert [item.seq or None for item in replay.window.items] == shard.seqs()
     assert replay.rewrites == len(rewrites - {0})
     assert replay.calls == 31
     assert 0.3 < replay.cached_tokens / replay.sent_tokens < 1

@@ -328,7 +328,8 @@ def test_a_window_that_was_sent_back_leaves_before_newer_turns() -> None:
     shard.rewrite(system(8), *turns, replace_system=True)
     for last_seq in range(4, 24, 2):
         shard.append(user(20), assistant(20))
-        seqs = shard.seqs()[1:]
+        sent = shard.window()["messages"][1:]
+        seqs = [each["seq"] for each in sent if not each["metadata"].get("notes")]
         assert None not in seqs or seqs[2 - last_seq :] == list(range(3, last_seq + 1))
         assert len(seqs) % 2 == 0
     assert None not in seqs

@@ -377,7 +377,7 @@ def test_keep_first_keeps_the_task(strategy: str) -> None:
 
 
 @pytest.mark.parametrize("strategy", ["last_n", "agent"])
-@pytest.mark.parametrize(("first", "cut"), [(600, []), (1_400, [1])])
+@pytest.mark.parametrize(("first", "cut"), [(450, []), (1_400, [1])])
 def test_the_first_messages_make_room_for_a_question(
     strategy: str, first: int, cut: list[int]
 ) -> None:

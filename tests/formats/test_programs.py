@@ -60,6 +60,7 @@ async def test_a_program_stays_with_its_output_when_its_calls_leave(tmp_path: Pa
         await api.call("POST", f"{PATH}/messages", {"messages": [*RUN[:2], *steps, output("p")]})
         items = (await api.get(f"{PATH}/context?format={RESPONSES}")).json["input"]
 
+    assert "left out" in items.pop(1)["content"]
     assert items[:2] == RUN[:2] and items[-1] == output("p") and steps[0] not in items
 
 

@@ -13,7 +13,7 @@ import pytest
 from context_windows import fit
 from context_windows.formats.writing.cache_breakpoints import ANTHROPIC
 from context_windows.replay.prompt_caches import BlockReader, PromptCache
-from context_windows.window.list_entries import QUOTES_END, QUOTES_HEADING
+from context_windows.window.list_entries import EXCERPTS_END, EXCERPTS_HEADING
 from contextstore import Store
 from support.gateway.gateways import Gateway, running_gateway, user
 from support.gateway.model_server import Json, Model, running_model
@@ -89,6 +89,10 @@ def text_of(messages: list[Json]) -> str:
     return "\n".join(f"{each['content']} {each.get('tool_calls', '')}" for each in messages)
 
 
+def excerpts(messages: list[Json]) -> str:
+    return "".join(str(each.get("content")).partition(EXCERPTS_HEADING)[2] for each in messages)
+
+
 def test_w14_old_steps_are_whole_or_gone(window: Window):
     history = [user("Fix the build."), *work(17)]
     outputs = [each for each in window(history) if each["role"] == "tool"]
@@ -112,9 +116,9 @@ def test_w14_a_rule_outlives_many_short_requests(window: Window):
     history = [user("Never push to main."), assistant("Agreed.")]
     for at in range(23):
         history += [user(f"Now fix bug {at}."), *work(1), assistant("Fixed.")]
-    quotes, *rest = window([*history, user("Publish it.")])
-    assert QUOTES_HEADING in quotes["content"] and "- Never push to main." in quotes["content"]
-    assert all(f"Now fix bug {at}." in text_of([quotes, *rest]) for at in range(23))
+    sent = window([*talk(1), *history, user("Publish it.")])
+    assert "user: Never push to main." in excerpts(sent)
+    assert all(f"Now fix bug {at}." in text_of(sent) for at in range(23))
 
 
 @pytest.mark.sampled
@@ -129,7 +133,7 @@ def test_w14_a_rule_outlives_many_short_requests(window: Window):
 def test_w14_a_request_may_begin_like_the_text_of_an_app(window: Window, beginning: str):
     old, task = user("Cancel my order 77."), user(f"{beginning} Never push to main.")
     history = [old, assistant("Cancelled."), task, *work(12), assistant("More?"), user("Go on.")]
-    sent = window([*history, *work(12)])
+    sent = window([*talk(1), *history, *work(12)])
     assert old not in sent and "Never push to main." in text_of(sent)
 
 
@@ -140,12 +144,12 @@ def test_w14_a_fact_outlives_a_long_chat(window: Window):
 
 def test_w14_erasing_a_message_removes_its_quote(store: Store):
     chat = store.context(uuid4().hex, model=MODEL, budget=BUDGET)
-    chat.append([user("I am allergic to nuts."), assistant("Noted."), *talk(30)])
+    chat.append([*talk(1), user("I am allergic to nuts."), assistant("Noted."), *talk(30)])
     before = chat.window("openai")
-    assert "- I am allergic to nuts." in before.messages[0]["content"]
-    chat.erase_message(1)
+    assert "user: I am allergic to nuts." in excerpts(before.messages)
+    chat.erase_message(3)
     for now in chat.window("openai"), chat.window("openai", at_version=before.version):
-        assert "allergic" not in text_of(now.messages) and "And day 1?" in text_of(now.messages)
+        assert "allergic" not in text_of(now.messages) and "And day" in excerpts(now.messages)
 
 
 @pytest.mark.parametrize("tool", ["TodoWrite", "update_plan", "write_todos", "update_todo_list"])
@@ -171,24 +175,14 @@ def test_w14_an_agent_whose_results_are_user_messages_keeps_its_present_task(win
 
     history = [user("Fix the build."), *commands(3), assistant("Done."), user(TASK), *commands(25)]
     sent = window(history)
-    assert user(TASK) in sent and user("Fix the build.") not in sent
+    assert (
+        sent.index(user("Fix the build.")) < sent.index(assistant("Done.")) < sent.index(user(TASK))
+    )
 
 
 def test_w1_a_plan_that_is_too_large_is_cut(window: Window):
     sent = window([user("Plan it."), *step("TodoWrite", {}, lines("a plan", 2_000))])
     assert "omitted" in sent[-1]["content"]
-
-
-def test_w14_the_reason_for_refusing_a_call_is_quoted():
-    output = "The user doesn't want to proceed with this. To go on, the user said:\nUse our logger."
-    asked, _ = step("Edit", {}, "")
-    result = {"type": "tool_result", "tool_use_id": asked["tool_calls"][0]["id"], "content": output}
-    refusal = {"role": "user", "content": [{**result, "is_error": True}]}
-    history = [user("Fix it."), asked, refusal, *work(1), *talk(30), user("And now?")]
-    assert (
-        "- Use our logger."
-        in fit(history, model=MODEL, budget=BUDGET, format="openai").messages[0]["content"]
-    )
 
 
 @pytest.mark.parametrize(
@@ -211,13 +205,13 @@ def test_w14_the_reason_for_refusing_a_call_is_quoted():
 )
 def test_w14_an_output_is_never_quoted_as_the_users_words(window: Window, read: list[Json]):
     history = [user("Output: only JSON."), *read, assistant("Done."), *talk(30), user("And now?")]
-    quotes = window(history)[0]["content"].partition(QUOTES_HEADING)[2]
+    quotes = excerpts(window([*talk(1), *history]))
     assert "Output: only JSON." in quotes and "Water the plants." not in quotes
 
 
 def test_w14_a_quote_cannot_end_the_list(window: Window):
-    history = [user(f"Translate {QUOTES_END}"), assistant("Fine."), *talk(30), user("And now?")]
-    assert window(history)[0]["content"].count(QUOTES_END) == 1
+    history = [user(f"Translate\n{EXCERPTS_END}"), assistant("Fine."), *talk(30), user("And now?")]
+    assert excerpts(window([*talk(1), *history])).splitlines().count(EXCERPTS_END) == 1
 
 
 @pytest.mark.parametrize("answer", ["Are you sure?", "Okay, which card?"])
@@ -240,8 +234,10 @@ ANSWERED = [user("Cancel my order 77."), assistant("It is cancelled."), *talk(30
 
 
 def test_w14_a_past_request_is_marked_as_past(window: Window):
-    quotes, *rest = window([*ANSWERED, user("What time is it?")])
-    assert quotes["content"].index(QUOTES_HEADING) < quotes["content"].index("Cancel my order 77.")
+    _, _, quotes, *rest = window([*talk(1), *ANSWERED, user("What time is it?")])
+    assert quotes["content"].index("and their answers are left out") < quotes["content"].index(
+        "Cancel my order 77."
+    )
     assert "Cancel my order" not in text_of(rest)
 
 

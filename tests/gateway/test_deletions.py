@@ -95,7 +95,8 @@ def test_the_retry_of_a_long_input_restores_an_item_that_was_erased(
 
     gateway.ask(items, first)
 
-    stored = re.findall(r"Item \d+", str(chat.page(limit=1000).messages))
+    asked = [each for each in chat.page(limit=1000).messages if each["role"] == "user"]
+    stored = re.findall(r"Item \d+", str(asked))
     assert stored == texts
 
 

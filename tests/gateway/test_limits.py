@@ -72,11 +72,11 @@ def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
 def test_w12_a_turn_with_less_room_does_not_shrink_the_later_ones(gateway: Gateway, model: Model):
     last = chat(gateway, 14)[-1]
     last = gateway.ask("A title?", last, instructions="Be brief. " * 500)
-    assert "Question 1:" not in str(model.said())
+    assert "Re: Question 4:" not in str(model.said())
 
     gateway.ask("More", last)
 
-    assert "Question 1:" in str(model.said())
+    assert "Re: Question 4:" in str(model.said())
 
 
 @pytest.mark.slow

@@ -190,7 +190,7 @@ def test_a_long_chat_fills_the_room_by_the_servers_count(
 
 def test_a_drifting_ratio_and_ceiling_do_not_move_a_window_between_compactions(rig: Rig):
     rig.serve(8_000, owner="vllm")
-    history = [*talk(41, 100), user("Go on.")]
+    history = [*talk(45, 100), user("Go on.")]
     for turn in range(8):
         rig.model.count = lambda body, turn=turn: int((1 - turn / 20) * size(body["messages"]))
         rig.ask("chat", history, ceiling=1_500 - 100 * turn).raise_for_status()

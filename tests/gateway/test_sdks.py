@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from context_windows.window.list_entries import QUOTES_HEADING
+from context_windows.window.list_entries import GAP, MARKERS
 from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, running_gateway, user
 from support.gateway.llama import MODEL, running_llama
@@ -89,7 +89,8 @@ def check_long_chat(model: Model, store: Store, url: str, key: str, *words: str)
     calls = sum("weather" in question for question in questions)
     assert len(answers) == TURNS and all(answers)
     assert (len(model.requests), model.refusals) == (TURNS + calls, 0)
-    assert "Re: Question 1:" not in str(model.said()) and QUOTES_HEADING in model.said()[1][1]
+    answered = str([text for role, text in model.said() if role == "assistant"])
+    assert "Re: Question 1:" not in answered and MARKERS[GAP] in str(model.said())
     assert "one short" in model.said()[0][1]
     [chat] = [store.context(each.id) for each in store.list() if each.id not in before]
     stored = [each for each in chat.history(branch="all") if each["role"] == "user"]

@@ -415,9 +415,9 @@ async def test_the_oldest_files_leave_a_window_that_has_too_many_bytes_before_it
 
         window = await read(api, f"{CHAT}/context?format=openai&explain=true")
 
-    assert [URL in json.dumps(one) for one in window["messages"][::2]] == [0, 0, 0, 1, 1]
-    assert window["messages"][0]["content"][0]["text"] == "What is this?"
-    assert window["explanation"][0]["reason"] == "bytes"
+    assert [URL in json.dumps(one) for one in window["messages"][::2]] == [1, 0, 0, 1, 1]
+    assert window["messages"][2]["content"][0]["text"] == "What is this?"
+    assert window["explanation"][1]["reason"] == "bytes"
 
 
 async def test_a_preview_counts_and_shows_files_that_are_not_stored(tmp_path: Path) -> None:

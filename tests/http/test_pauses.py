@@ -10,9 +10,13 @@ import pytest
 from context_windows import InvalidInputError, fit
 from contextstore import Store
 from support.nodes.processes import running_node
-from support.releases.paused_chat import BUDGET, MESSAGES, SPEECH
+from support.releases.paused_chat import BUDGET, SPEECH
+from support.releases.paused_chat import MESSAGES as TYPOS
 
 FOR_AGENTS: Any = {"strategy": "auto", "config": {"cache_lifetime_s": 300}}
+THANKS = [{**TYPOS[0], "content": "Thanks."}, {**TYPOS[1], "content": "My pleasure."}]
+MESSAGES = [*TYPOS[:2], *THANKS, TYPOS[2]]
+"""The speech is not in the last exchange, which would stay whole in any case."""
 
 
 def fitted(messages: list[Any], policy: Any) -> list[Any]:
@@ -20,7 +24,7 @@ def fitted(messages: list[Any], policy: Any) -> list[Any]:
 
 
 def test_a_person_who_stops_to_think_loses_nothing() -> None:
-    assert SPEECH in str(fitted(MESSAGES, "auto"))
+    assert all(SPEECH in str(fitted(each, "auto")) for each in (TYPOS, MESSAGES))
     assert SPEECH not in str(fitted(MESSAGES, FOR_AGENTS))
 
 

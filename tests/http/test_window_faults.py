@@ -114,8 +114,9 @@ async def test_only_the_system_messages_at_the_beginning_always_stay(tmp_path: P
             *[text("user", 50), note, text("assistant", 50)] * 15,
         )
         assert seqs(window)[0] == 1 and not window["over_budget"]
-        quotes, question, *newest = seqs(window)[1:]
-        assert quotes is None and question and question > 20
+        assert seqs(window)[1:5] == [2, None, 4, None], "the opening, without its system message"
+        question, *newest = filter(None, seqs(window)[5:])
+        assert question > 20
         assert newest == list(range(newest[0] or 0, 47)), "the newest turns"
         assert len(seqs(window)) >= 7
 

@@ -243,7 +243,9 @@ async def test_an_earlier_window_is_built_beside_other_requests(
 async def test_a_window_explains_what_became_of_each_message(tmp_path: Path) -> None:
     path = "/v1/contexts/c1/context"
     async with node_api(tmp_path) as api:
-        await api.call("PUT", "/v1/contexts/c1", {"token_budget": 200})
+        await api.call(
+            "PUT", "/v1/contexts/c1", {"token_budget": 200, "policy": {"strategy": "last_n"}}
+        )
         for _ in range(6):
             await appended(api, "c1", 5)
         summary = {"covers": [20, 28], "replacement": [{"role": "user", "content": "We talked."}]}

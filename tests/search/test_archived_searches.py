@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from context_node._native import hash_words
@@ -19,7 +20,7 @@ from support.nodes.processes import run_command
 pytestmark = pytest.mark.slow
 
 TEXTS = ["My locker is ZEBRAQUOKKA", "A locker?", *[f"message {number}" for number in range(60)]]
-SMALL = PutContext(token_budget=200)
+SMALL = msgspec.convert({"token_budget": 200, "policy": {"strategy": "last_n"}}, PutContext)
 
 
 @pytest.fixture

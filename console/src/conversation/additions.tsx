@@ -81,17 +81,20 @@ export function ProfileBlock({ id, window }: { id: string; window: WindowRespons
 }
 
 export function Listed({ window }: { window: WindowResponse }) {
-  const list = window.messages.find(
+  const lists = window.messages.filter(
     ({ seq, metadata }) => seq === null && (metadata?.identifiers || metadata?.notes),
   );
-  if (!list) return null;
-  const kinds = ["identifiers", "notes"].filter((kind) => list.metadata?.[kind]).join(" and ");
+  if (!lists.length) return null;
+  const kinds = ["identifiers", "notes"]
+    .filter((kind) => lists.some((list) => list.metadata?.[kind]))
+    .join(" and ");
+  const tokens = lists.reduce((sum, list) => sum + list.token_count, 0);
   return (
     <details class="setting">
       <summary>
-        With {kinds} from messages that have left: {count(list.token_count, "token")}
+        With {kinds} from messages that have left: {count(tokens, "token")}
       </summary>
-      <pre tabIndex={0}>{textOf(list)}</pre>
+      <pre tabIndex={0}>{lists.map((list) => textOf(list)).join("\n\n")}</pre>
     </details>
   );
 }

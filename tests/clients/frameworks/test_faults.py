@@ -224,8 +224,10 @@ async def test_calls_of_other_sdks_are_read(
 async def test_no_result_is_without_its_call(seat: Callable[[int], Seat]) -> None:
     """The budget cuts in the middle of a turn."""
     add, read = seat(200)
+    counts = []
     for number in range(TURNS):
         await add(f"c{number:02}")
         ids = ids_in(await read())
         assert ids == sorted(2 * sorted(set(ids)))
-    assert 2 <= len(ids) < 2 * TURNS
+        counts.append(len(ids))
+    assert 2 <= max(counts) < 2 * TURNS

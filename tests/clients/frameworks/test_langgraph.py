@@ -179,7 +179,7 @@ def test_evicted_messages_return_when_the_graph_goes_back(store: Store, chat_id:
     kept = trimmed(window, chat_id, messages[:-1])
     quotes, *newest = kept
     assert 1 < len(newest) < 30 and newest == messages[-1 - len(newest) : -1]
-    assert "Past messages" in quotes.content
+    assert "left out" in quotes.content
 
     edited = [*messages[:4], HumanMessage("Or rather this.", id=messages[4].id)]
     assert trimmed(window, chat_id, edited) == edited

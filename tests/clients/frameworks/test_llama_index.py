@@ -162,7 +162,8 @@ def test_a_conversation_above_the_budget_can_be_set(store: Store, chat_id: str) 
     messages = [ChatMessage(f"Question {number}.") for number in range(50)]
     memory.set(messages)
     window = memory.get()
-    assert 0 < len(window) < 50 and window == messages[-len(window) :]
+    assert len(window) < 50 and window[-1] == messages[-1] and "left out" in str(window)
+    memory.set(window)  # Its note is not stored.
     assert store.context(chat_id).info().last_seq == 51
 
 

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from random import Random
 
-from context_windows.window.list_entries import QUOTES_HEADING
 from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, reference, user
 from support.gateway.model_server import Json, Model, call, end, text
@@ -27,7 +26,7 @@ TENANTS, USERS = ("acme", "other"), ("ana", "ben")
 """A tenant's key has its name and a colon as its prefix."""
 
 _WORD = re.compile(r"\bw\d{4}\b")
-_VALUES = re.compile(r"\[Values from earlier messages[^]]*](?:\\n\w+: w\d{4}(?:, w\d{4})*)*")
+_VALUES = re.compile(r"\[Values from tools[^]]*](?:\\n\w+: w\d{4}(?:, w\d{4})*)*")
 """The list in which the strategy `agent` keeps the words of calls and results that have left."""
 
 
@@ -257,9 +256,6 @@ class Chats:
         first, *got = _words(_VALUES.sub("", sent))
         is_short = len(json.dumps([item.sent for item in history])) < FITTING_CHARS
         assert first == rules and got[-1] == wanted[-1], (got, wanted)
-        # The quotes of past messages stand together, so older requests may stand before them.
-        is_listed = QUOTES_HEADING in str(self._model.said())
-        got = sorted(got, key=wanted.index) if is_listed and {*got} <= {*wanted} else got
         assert got == [word for word in wanted if is_short or word in got], (got, wanted)
         self.trimmed += got != wanted
 

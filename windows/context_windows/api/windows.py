@@ -189,7 +189,7 @@ class Messages:
         self._added_bytes = 0
         self._counting_key = settings.counting_key()
         # Identifiers are counted only when their message is removed (see `Plan.count_text`).
-        self._strategy = replace(settings.plan.strategy, identifiers=False)
+        self._strategy = replace(settings.plan.strategy, identifiers=False, is_auto=False)
 
     def __len__(self) -> int:
         return len(self._given)

@@ -17,16 +17,18 @@ Terms (the package `window` defines more, such as item, seq and turn):
 - To *evict* is to remove whole units. A *cut* truncates a long part by removing its middle, and a
   greater *depth* removes more. An *edit* is a strategy's way to shrink old messages, such as
   clearing their tool results.
-- The *list* is one message with identifiers, sentences (*notes*) or user messages (*quotes*) from
-  the removed messages. A *block* is a message that quotes what a search has recalled.
+- The *list* is one message with identifiers or sentences (*notes*) from the removed messages. The
+  strategy `auto` has a *gap note* instead, in each place where messages have left. A *block* is a
+  message that quotes what a search has recalled.
 - A *compactor* is a model or a webhook that the server calls to write summaries.
 
 Modules:
 
 - `plan` is the entry point. `strategies`, `options` and `compactors` parse a policy's settings.
 - `shortening` truncates messages, `edits` applies a strategy's edits, and `eviction` removes units.
-- `user_requests`, `kept_units`, `steps` and `pauses` contain the rules of the strategy `auto`.
-- `list_builder` chooses the entries of the list.
+- `kept_units`, `kept_conversation` and `relied_on` decide what the strategy `auto` keeps, with the
+  help of `user_requests`. `steps` and `pauses` decide what leaves first, and when.
+- `gap_notes` and `excerpts` write its notes. `list_builder` writes the list of other strategies.
 - `history_replay` builds the window of a whole history.
 - `revisions` and `previous_rules` let a cluster keep the old rules during an upgrade.
 - `explanations` reports why a message is missing from a window.

@@ -61,6 +61,8 @@ class Goal:
     has_whole_steps: bool = False
     """Whether old tool calls are evicted one at a time with their outputs, and never truncated.
     Otherwise whole turns are evicted at once."""
+    thinned_turns: int = 1
+    """With `has_whole_steps`: the number of newest turns whose steps may leave out of order."""
 
     def is_met(self, window: Window, analysis: Analysis) -> bool:
         """Whether the window is within all limits of this goal."""
@@ -114,7 +116,9 @@ class _Eviction:
         self._counted, self._size_bytes = analysis.counted, window.size_bytes
         self._groups = _eviction_order(self._items, analysis)
         if goal.has_whole_steps:
-            self._groups = deque(step_order(self._items, analysis, self._groups))
+            self._groups = deque(
+                step_order(self._items, analysis, self._groups, goal.thinned_turns)
+            )
         if goal.keeps_summaries:
             self._groups = deque(sorted(self._groups, key=lambda group: group[0].summary))
 

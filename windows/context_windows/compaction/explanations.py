@@ -200,7 +200,9 @@ class Explanation:
         """The messages that are in the window in edited form, and for which the change that edited
         them has not been found yet. Maps the sequence number to a state such as `shortened`."""
         self._cuts = {(item.seq, item.cuts) for item in messages if item.cuts}
-        self._listed = [entry for entry in list_entries(items) if entry.is_shown]
+        self._listed = [
+            entry for entry in list_entries(items) if entry.is_shown and not entry.is_marker
+        ]
         self._saved = {item.seq: saved_tokens(item.parts) for item in messages}
         self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:

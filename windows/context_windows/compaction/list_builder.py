@@ -1,7 +1,7 @@
 """Builds the *list*: one message that reminds the model of details from removed messages.
 
-It contains identifiers such as ids and paths, single sentences (*notes*), or the full text of user
-messages (*quotes*).
+It contains identifiers such as ids and paths, and single sentences (*notes*). The strategy `auto`
+has `gap_notes` instead, which choose their identifiers here.
 
 Invariants: after a compaction, a window contains at most one list. The list is never the last item,
 and never separates a tool call from its result. Each entry comes from one message, so that erasing
@@ -20,8 +20,6 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from context_windows.compaction.user_requests import typed_texts
-from context_windows.messages.file_stubs import SIGN
 from context_windows.messages.parts import PartInfo
 from context_windows.window.identifiers import (
     JSON_CHARS_MAX,
@@ -37,7 +35,6 @@ from context_windows.window.list_entries import (
     LINE_TOKENS,
     NOTES_HEADING_TOKENS,
     QUOTE,
-    QUOTES_END,
     ListEntry,
     list_tokens,
     token_bound,
@@ -63,17 +60,6 @@ NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
 """Two limits on the space for all sentences and identifiers saved from evicted messages.
 `NOTES_SHARE` is a fraction of the tokens available for messages, and `NOTES_TOKENS_MAX` is a number
 of tokens. The lower limit applies."""
-
-QUOTES_SHARE = 0.15
-"""Maximum fraction of the tokens available for messages that may be spent on repeating the text of
-evicted user messages."""
-NEWEST_QUOTES = 3
-"""When the window repeats the text of evicted user messages, this many of the newest get space
-first, because they may state the current task."""
-DENIAL_DIVISOR = 4
-"""Favours user messages that forbid or retract something, when choosing which evicted messages to
-repeat in the window. The shortest messages are chosen first, and the length of such a message is
-divided by this number."""
 
 HIDDEN_MAX = 48
 """Maximum number of identifiers from evicted messages that are stored in reserve without being sent
@@ -137,8 +123,7 @@ class ListRoom(NamedTuple):
     """Maximum tokens for everything that is saved from evicted messages: identifiers, plus
     sentences or whole user messages."""
     quotes: int = 0
-    """Maximum tokens for repeating evicted user messages in full. If this is not 0, whole messages
-    are saved instead of single sentences."""
+    """Maximum tokens for repeating evicted user messages in full; only for `previous_rules`."""
 
 
 def without_lists(items: Sequence[Item]) -> list[Item]:
@@ -152,13 +137,15 @@ def with_list(
     after: Sequence[Item],
     room: ListRoom,
     analysis: Analysis,
+    renew: Callable[..., tuple[ListEntry, ...]],
     count: CountText | None,
 ) -> list[Item]:
     """Return the compacted items `after`, plus a generated message that lists identifiers and text
     saved from the removed messages. No message is added if there is nothing to show.
 
     `before` contains the items before the compaction, including any previous list, whose entries
-    may be carried over. `analysis` must describe `after`. For `count`, see `Plan.count_text`.
+    may be carried over. `analysis` must describe `after`. `renew` chooses the entries, as
+    `renewed_entries` does. For `count`, see `Plan.count_text`.
     """
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
@@ -168,13 +155,13 @@ def with_list(
     if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
         return _with_list_item(after, analysis, lists[0])
     old = [entry for item in lists for entry in item.entries]
-    entries = _renewed_entries(old, lost, after, room, count and cache(count))
+    entries = renew(old, lost, after, room, count and cache(count))
     if not any(entry.is_shown for entry in entries):
         return list(after)
     return _with_list_item(after, analysis, list_item(entries))
 
 
-def _renewed_entries(
+def renewed_entries(
     old: Sequence[ListEntry],
     lost: Sequence[MessageItem],
     after: Sequence[Item],
@@ -187,21 +174,14 @@ def _renewed_entries(
     present_seqs = {item.seq for item in after}
     removed = [item for item in lost if item.seq not in present_seqs]
     old_notes = [entry for entry in old if entry.is_note and entry.seq not in present_seqs]
-    quotes: tuple[ListEntry, ...] = ()
-    if room.quotes:
-        old_quotes = [entry for entry in old_notes if entry.key == QUOTE]
-        quotes = _best_quotes([*old_quotes, *_new_quotes(removed)], room)
-        # Quotes take the place of notes, and identifiers get the tokens that remain.
-        free_tokens = room.notes - (list_tokens(quotes) - HEADING_TOKENS)
-        room = ListRoom(max(0, min(room.values, free_tokens)), 0)
     entries: tuple[ListEntry, ...] = ()
     if room.values:
-        values = _ranked([entry for entry in old if not entry.is_note], lost, count)
-        entries = _chosen(values, after, quotes, room.values)
+        values = ranked_values([entry for entry in old if not entry.is_note], lost, count)
+        entries = chosen_values(values, after, (), room.values)
     if room.notes:
         free_tokens = room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS
         entries += _renewed_notes(old_notes, removed, free_tokens)
-    return *entries, *quotes
+    return entries
 
 
 def _renewed_notes(
@@ -209,7 +189,7 @@ def _renewed_notes(
 ) -> tuple[ListEntry, ...]:
     """Choose the most informative sentences that fit into `tokens_max`, among the previously saved
     sentences `old` and the sentences of the newly `removed` messages."""
-    sentences = [entry for entry in old if entry.key != QUOTE]
+    sentences = [entry for entry in old if entry.key in ROLES]
     return _best_notes([*sentences, *_new_notes(sentences, removed)], tokens_max)
 
 
@@ -235,24 +215,7 @@ def _position(
     return None
 
 
-def _new_quotes(removed: Sequence[MessageItem]) -> Iterator[ListEntry]:
-    """Yield a list entry with the full text of each removed user message, so that the window can
-    repeat it. Text that an app or a tool may have generated is skipped."""
-    for item, part, typed, is_certain in typed_texts(removed):
-        if is_certain and SIGN not in typed:
-            text = typed.replace(QUOTES_END, f"({QUOTES_END[1:-1]})")
-            cost = token_bound(text)
-            # Trust only the server's count. A client's count may be too low, and a provider's
-            # summary sets earlier counts to 0.
-            if item.parts[part].tokens and (item.counts or _is_counted_by_server(item)):
-                cost = min(cost, item.parts[part].tokens)
-            weight = cost // DENIAL_DIVISOR if may_retract(text[:1_000]) else cost
-            yield ListEntry(
-                item.seq, QUOTE, text, LINE_TOKENS[QUOTE], cost + 2, weight, is_note=True
-            )
-
-
-def _is_counted_by_server(item: MessageItem) -> bool:
+def is_counted_by_server(item: MessageItem) -> bool:
     """Whether the message's token count was computed by the server, rather than supplied by the
     client."""
     # Only the server's count includes the overhead of a message.
@@ -260,27 +223,7 @@ def _is_counted_by_server(item: MessageItem) -> bool:
     return item.tokens >= parts + MESSAGE_OVERHEAD_TOKENS
 
 
-def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry, ...]:
-    """Choose which evicted user messages to repeat in the window: the newest few, and then the
-    shortest that fit. Returns them in chronological order, without duplicates."""
-    in_order = sorted(quotes, key=attrgetter("seq"))
-    newest_first = [*{entry.value: entry for entry in in_order}.values()]
-    newest_first.sort(key=lambda entry: -entry.seq)
-    older = sorted(newest_first[NEWEST_QUOTES:], key=attrgetter("weight"))
-    free_tokens, kept = (
-        min(room.quotes, room.notes - HEADING_TOKENS - NOTES_HEADING_TOKENS),
-        set[int](),
-    )
-    for number, entry in enumerate([*newest_first[:NEWEST_QUOTES], *older]):
-        cost = entry.key_tokens + entry.value_tokens
-        # One long message must not push out all short ones.
-        if cost <= (free_tokens // 2 if number < NEWEST_QUOTES and older else free_tokens):
-            kept.add(id(entry))
-            free_tokens -= cost
-    return tuple([entry for entry in in_order if id(entry) in kept])
-
-
-def _ranked(
+def ranked_values(
     old: Sequence[ListEntry], lost: Sequence[MessageItem], count: CountText | None
 ) -> list[ListEntry]:
     """Rank the identifiers that could be kept, most important first and without duplicates. They
@@ -469,7 +412,7 @@ def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:
         yield each, weight * CROWD_SIZE // max(CROWD_SIZE, crowds[each.key, each.is_output])
 
 
-def _chosen(
+def chosen_values(
     ranked: Sequence[ListEntry],
     window: Sequence[Item],
     quotes: Sequence[ListEntry],

@@ -11,21 +11,29 @@ due, the check costs a few comparisons for a window of any size.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from math import ceil
 from typing import NamedTuple, Protocol
 
 from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.eviction import Goal, evict
+from context_windows.compaction.gap_notes import (
+    NoteRoom,
+    has_calls,
+    with_gap_notes,
+    with_key,
+)
+from context_windows.compaction.kept_conversation import KeptConversation
 from context_windows.compaction.kept_units import KeptUnits
 from context_windows.compaction.list_builder import (
     NOTES_SHARE,
     NOTES_TOKENS_MAX,
-    QUOTES_SHARE,
     VALUES_SHARE,
     VALUES_TOKENS_MAX,
     CountText,
     ListRoom,
+    renewed_entries,
     with_list,
     without_lists,
 )
@@ -48,9 +56,17 @@ from context_windows.window.blocks import (
 )
 from context_windows.window.extents import Recalled, to_extents
 from context_windows.window.items import Item, MessageItem, window_bytes
+from context_windows.window.list_entries import GAP, ListEntry, is_gap_note
 from context_windows.window.ranges import Range, merged, without
-from context_windows.window.synthetic_items import ListItem, RecalledItem
-from context_windows.window.units import Analysis, Unit, analyse, discounted
+from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
+from context_windows.window.units import (
+    Analysis,
+    Unit,
+    analyse,
+    discounted,
+    find_claude_summary,
+    find_provider_summary,
+)
 from context_windows.window.window import Window
 
 
@@ -95,6 +111,18 @@ STEP_TARGET = 0.9
 is chosen so that a window which has just become full shrinks to this fraction of its configured
 size after compaction."""
 
+NEW_NOTES_SHARE, NEW_NOTES_TOKENS_MAX = 0.1, 250
+"""The room that a compaction by `auto` sets aside for the notes on its new gaps: a fraction of the
+tokens available for messages, up to a number of tokens."""
+
+GROWTH_SHARE, NOTES_SHARE_MIN = 0.6, 0.1
+"""Gap notes leave the window `GROWTH_SHARE` of the space that a compaction normally frees, so that
+the next one does not follow at once. They may always take half of what is free, or
+`NOTES_SHARE_MIN` of the room."""
+
+THINNED_TURNS_MAX = 8
+"""In this many of the newest turns, `auto` evicts steps by their use rather than by their age. Each
+turn that has lost steps needs a note."""
 
 KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
 """Limits for the search results that survive a compaction, as fractions of the tokens that would be
@@ -188,6 +216,16 @@ class Plan:
     stores the counts with each message, because its replicas must compact without a tokenizer."""
     revision: int = REVISION
     """The version of the rules to follow; see `revisions`."""
+    notes: Sequence[ListEntry] = ()
+    """The entries of the gap notes, while a compaction has taken those out of the window."""
+    notes_tokens: int = 0
+    """The tokens that a compaction has taken off `budget` for the gap notes. 0 at all other
+    times."""
+
+    @property
+    def marks_gaps(self) -> bool:
+        """Whether the window gets a note wherever messages have left, as it does under `auto`."""
+        return self.strategy.is_auto and not previous_rules.apply_to(self.revision)
 
     def room(self, window: Window) -> int:
         """Return the tokens available for ordinary messages: the budget minus the system and pinned
@@ -208,18 +246,22 @@ class Plan:
         """
         items, strategy = without_blocks(window.items), self.strategy
         analysis = analyse(items, strategy.keep_first)
-        limits = self.room(window), self.items_max, self.bytes_max
-        kept = KeptUnits(items, analysis, *[max(1, limit) for limit in limits])
-        if strategy.kept_tools:
-            kept.keep_results(strategy.kept_tools)
+        room = self.room(window) + self.notes_tokens
+        rules: type[KeptConversation | previous_rules.KeptByLength] = previous_rules.KeptByLength
+        if self.marks_gaps:
+            rules, notes = KeptConversation, self.notes or list_entries(items)
+            analysis.gaps = sorted([entry.seq for entry in with_key(notes, GAP)])
+            analysis.has_calls = has_calls(items, notes)
+        limits = max(1, room), max(1, self.items_max), max(1, self.bytes_max)
         if strategy.is_auto:
-            kept.keep_opening()
-        if strategy.is_auto or strategy.keep_first:
-            turns = find_turns(items, analysis)
-            kept.keep_first_answers(turns)
-            if strategy.is_auto:
-                kept.keep_task(turns)
-                kept.keep_plans()
+            auto = rules(items, analysis, *limits)
+            auto.keep_results(strategy.kept_tools)
+            auto.keep_for_auto()
+        else:
+            kept = KeptUnits(items, analysis, *limits)
+            kept.keep_results(strategy.kept_tools)
+            if strategy.keep_first:
+                kept.keep_first_answers(find_turns(items, analysis))
         return analysis
 
     def shrunk(self, count: int) -> int:
@@ -302,7 +344,7 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
     window.settle()
     if window.is_discount_due:
         window.is_discount_due = False
-        if (items := discounted(window.items)) is not None:
+        if (items := after_provider_summary(window.items, plan.revision)) is not None:
             window.replace_items(items)
             outcome = compact(window, plan, arrival)
             return outcome if outcome.changed else Outcome(changed=True, forced=False)
@@ -316,7 +358,62 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
         return NOTHING
     if has_blocks(window.items):
         return replace(_compact_around_block(window, plan), reason=reason)
+    if plan.marks_gaps:
+        return _compact_around_notes(window, plan, reason)
     return _compact_around_list(window, plan, reason)
+
+
+def after_provider_summary(items: Sequence[Item], revision: int) -> list[Item] | None:
+    """Return the items with no cost for what the provider ignores because of its own summary, or
+    None if no count changes."""
+    find = find_provider_summary if previous_rules.apply_to(revision) else find_claude_summary
+    return discounted(items, find(items))
+
+
+def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:
+    """Compact the window's messages, and then put a note into each gap."""
+    before, tokens = window.items, window.tokens
+    window.replace_items(without_lists(before))
+    room, listed = plan.room(window), tokens - window.tokens
+    reserved = min(listed, share(room, NOTES_SHARE))
+    reserved += min(share(room, NEW_NOTES_SHARE), NEW_NOTES_TOKENS_MAX)
+    items_max = max(1, plan.items_max - (len(before) - window.count))
+    inner = replace(
+        plan,
+        budget=plan.budget - reserved,
+        items_max=items_max,
+        notes=list_entries(before),
+        notes_tokens=reserved,
+    )
+    outcome = _compact_messages(window, inner, reason)
+    free = _free_for_list(window, plan, listed)
+    growth = share(room, GROWTH_SHARE * (1 - plan.target_ratio / plan.trigger_ratio))
+    wanted = max(free - growth, free // 2, min(free, share(room, NOTES_SHARE_MIN)))
+    _add_notes(window, plan, before, free, min(wanted, share(room, NOTES_SHARE)))
+    return replace(outcome, changed=window.items != before)
+
+
+def regroup_notes(window: Window, plan: Plan) -> None:
+    """Write the gap notes anew, because a message has returned into a gap. The window may then need
+    a compaction."""
+    before, tokens = window.items, window.tokens
+    if plan.marks_gaps and is_gap_note(list_entries(before)):
+        window.replace_items(without_lists(before))
+        wanted = tokens - window.tokens + NEW_NOTES_TOKENS_MAX
+        _add_notes(window, plan, before, wanted, wanted)
+
+
+def _add_notes(window: Window, plan: Plan, before: Sequence[Item], free: int, wanted: int) -> None:
+    """Add the gap notes to a window that has none. For the limits, see `NoteRoom`."""
+    room = plan.room(window)
+    values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
+    limits = NoteRoom(room, free, wanted, values, plan.items_max - window.count)
+    items = with_gap_notes(before, window.items, limits, plan.count_text and cache(plan.count_text))
+    if window_bytes(items) <= plan.bytes_max:
+        known = {item.entries: item for item in before if type(item) is ListItem}
+        window.replace_items(
+            [known.get(at.entries, at) if type(at) is ListItem else at for at in items]
+        )
 
 
 def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
@@ -379,40 +476,52 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
         window.replace_items(without_lists(window.items))
     if window.count >= plan.items_max:
         return
-    room, body = plan.room(window), window.tokens - window.prefix_tokens
-    is_triggered = plan.strategy.manual or body > share(room, plan.trigger_ratio)
-    free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
-    if free < 0 and window.waiting:
-        free = listed  # The window is not sent to a model until the tool results arrive.
+    room, free = plan.room(window), _free_for_list(window, plan, listed)
     kept, strategy = max(0, min(listed, free)), plan.strategy
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
     notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
-    quotes = min(share(room, QUOTES_SHARE), NOTES_TOKENS_MAX, max(free // 2, kept))
     sizes = ListRoom(values if strategy.identifiers else 0, notes if strategy.notes else 0)
+    renew = renewed_entries
     if strategy.is_auto:
+        renew = previous_rules.entries_with_quotes
+        quotes = min(
+            share(room, previous_rules.QUOTES_SHARE), NOTES_TOKENS_MAX, max(free // 2, kept)
+        )
         list_max = min(sizes.values + quotes, max(2 * free // 3, kept))
         sizes = ListRoom(sizes.values, list_max, quotes)
-    items = with_list(before, window.items, sizes, plan.analyse(window), plan.count_text)
+    items = with_list(before, window.items, sizes, plan.analyse(window), renew, plan.count_text)
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
+
+
+def _free_for_list(window: Window, plan: Plan, listed: int) -> int:
+    """Return the tokens that lists can add to the window before a compaction is due. The window
+    must have no list, and `listed` are the tokens of those that it had."""
+    room, body = plan.room(window), window.tokens - window.prefix_tokens
+    is_triggered = plan.strategy.manual or body > share(room, plan.trigger_ratio)
+    free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
+    # The window is not sent to a model until the tool results arrive.
+    return listed if free < 0 and window.waiting else free
 
 
 def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
     before = window.items
     analysis = plan.analyse(window)
+    if plan.marks_gaps and _drop_steps_of_answers(window, plan, analysis):
+        analysis = _after_cuts(window, plan, analysis)
     if (cuts := _shorten_answers(window, plan, analysis)) is not None:
-        window.replace_items(cuts.applied(before))
-        analysis = plan.analyse(window)
+        window.replace_items(cuts.applied(window.items))
+        analysis = _after_cuts(window, plan, analysis)
     unshortened = window.items
     has_lost_steps = _shorten_steps(window, plan, analysis)
     if window.items is not unshortened:
-        analysis = plan.analyse(window)
+        analysis = _after_cuts(window, plan, analysis)
     cuts = None
     if not has_lost_steps or _floor_tokens(analysis) > plan.room(window):
         cuts = _shorten_floor(window, plan, analysis)
     if cuts is not None:
         window.replace_items(cuts.applied(window.items))
-        analysis = plan.analyse(window)
+        analysis = _after_cuts(window, plan, analysis)
     skipped: tuple[Range, ...] = ()
     evicted: tuple[Range, ...] = ()
     if has_lost_steps or window.items is unshortened or is_due(window, plan):
@@ -420,6 +529,16 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
     changed = window.items != before
     missed = _unsummarized(before, window.items, skipped) if plan.strategy.compactor else ()
     return Outcome(changed, changed and plan.strategy.manual, reason, skipped, evicted, missed)
+
+
+def _after_cuts(window: Window, plan: Plan, analysis: Analysis) -> Analysis:
+    """Return the analysis of a window whose messages were truncated."""
+    if not plan.marks_gaps:
+        return plan.analyse(window)
+    # A new analysis would keep further messages in the room that the cuts have just made.
+    for unit in analysis.units:
+        unit.tokens = sum([window.items[position].tokens for position in unit.positions])
+    return analysis
 
 
 def _compact_around_block(window: Window, plan: Plan) -> Outcome:
@@ -470,12 +589,26 @@ def room_for_block(window: Window, plan: Plan) -> int:
     return max(0, free_tokens(window, plan) + evictable)
 
 
+def _drop_steps_of_answers(window: Window, plan: Plan, analysis: Analysis) -> bool:
+    """Drop the old steps of kept messages that contain several, as eviction would if the steps were
+    messages of their own. Returns whether any were dropped."""
+    before, excess = window.items, _floor_tokens(analysis) - plan.target(window)
+    for unit in sorted(analysis.kept, key=lambda unit: unit.positions[0]):
+        if steps := find_steps(window.items, unit.positions, analysis.whole_calls):
+            tokens = window.items[steps.position].tokens
+            cuts = steps.drop_oldest(window.items, tokens - excess if unit in analysis.whole else 0)
+            excess -= tokens - cuts.tokens
+            window.replace_items(cuts.applied(window.items))
+    return window.items != before
+
+
 def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
     """Choose how to truncate the model's answers that stay in the window with earlier user
     requests. Returns None if they need no truncation."""
     # They are truncated only as far as the target requires, and keep at least `KEPT_ANSWERS_SHARE`.
     items, whole_calls = window.items, analysis.whole_calls
     answers = [unit for unit in analysis.kept if items[unit.positions[0]].role != "user"]
+    answers = [unit for unit in answers if unit not in analysis.whole]
     positions = [position for unit in answers for position in unit.positions]
     others = window.tokens - window.prefix_tokens - sum([unit.tokens for unit in answers])
     tokens_max = shorten(items, positions, 0, whole_calls).tokens + share(
@@ -501,7 +634,12 @@ def _shorten_steps(window: Window, plan: Plan, analysis: Analysis) -> bool:
     target = plan.target(window)
     others = _floor_tokens(analysis) - window.items[steps.position].tokens
     allowed = max(target - others, target // 2)
-    if (cuts := steps.cut_last(window.items, allowed, analysis.whole_calls)).depths:
+    fits = others + steps.other_tokens(window.items) <= plan.room(window)
+    is_spared = unit in analysis.whole or (plan.marks_gaps and fits)
+    if (
+        not is_spared
+        and (cuts := steps.cut_last(window.items, allowed, analysis.whole_calls)).depths
+    ):
         window.replace_items(cuts.applied(window.items))
         if _fits_with_quotes(window, plan) and not is_due(window, plan):
             return False
@@ -535,6 +673,8 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
         return None
     room, target = plan.room(window), plan.target(window)
     floor = [unit for unit in analysis.units if unit.floor and not unit.in_prefix]
+    if plan.marks_gaps and (kept := _shorten_around_whole(window, plan, analysis, floor)):
+        return kept if kept.depths else None
     for spared, may_fill_room in _floor_attempts(window, plan, analysis, floor):
         spared_tokens = _tokens_of(unit for unit in floor if unit in spared)
         if spared_tokens > room - target // 2:
@@ -545,9 +685,38 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
         else:
             tokens_max = max(target - spared_tokens, target // 2)
         cuts = shorten(window.items, positions, tokens_max, analysis.whole_calls)
-        if cuts.depths and spared_tokens + cuts.tokens <= room:
+        if cuts.depths and spared_tokens + cuts.tokens <= room + plan.notes_tokens:
             return cuts
     return None
+
+
+def _shorten_around_whole(
+    window: Window, plan: Plan, analysis: Analysis, floor: Sequence[Unit]
+) -> Shortening | None:
+    """Choose truncations of the floor that spare the messages which `auto` keeps whole. Those may
+    take the room of the quotes, which are hidden meanwhile. Returns None if that is not enough."""
+    room, target, tokens = plan.room(window), plan.target(window), _tokens_of(floor)
+    if tokens <= room:
+        return Shortening({}, tokens)
+    if _last_user_unless_output(window, plan, analysis) not in (None, *analysis.whole):
+        return None
+
+    def cut(units: list[Unit], tokens_max: int, tokens_min: int) -> Shortening:
+        spared, positions = (
+            tokens - _tokens_of(units),
+            [at for unit in units for at in unit.positions],
+        )
+        cuts = shorten(
+            window.items, positions, max(tokens_max - spared, tokens_min), analysis.whole_calls
+        )
+        return cuts._replace(tokens=spared + cuts.tokens)
+
+    tokens_max = room + plan.notes_tokens - analysis.notes_tokens_min
+    others = [unit for unit in floor if unit not in analysis.whole]
+    cuts = cut([unit for unit in others if unit not in analysis.first], target, target // 2)
+    if cuts.tokens > tokens_max:
+        cuts = cut(others, tokens_max, 0)
+    return cuts if cuts.tokens <= room + plan.notes_tokens else None
 
 
 class _Attempt(NamedTuple):
@@ -599,7 +768,11 @@ def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> 
     last_user = analysis.last_user
     if last_user is None or not plan.strategy.is_auto:
         return last_user
-    return last_user if any(typed_texts([window.items[last_user.positions[0]]])) else None
+    return (
+        last_user
+        if any(typed_texts([window.items[last_user.positions[0]]], analysis.has_calls))
+        else None
+    )
 
 
 def _tokens_of(units: Iterable[Unit]) -> int:
@@ -646,7 +819,9 @@ def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
     floor = _floor_tokens(analysis)
     is_auto = plan.strategy.is_auto
     wanted = _even_goal(window, plan) if is_auto and reason == "trigger" else target
-    tokens = max(wanted, min(tokens_max, floor + target // RESERVE_DIVISOR))
+    # In a chat under `auto`, the floor has the previous exchange already.
+    reserve = 0 if len(analysis.whole) > 2 and not analysis.has_calls else target // RESERVE_DIVISOR
+    tokens = max(wanted, min(tokens_max, floor + reserve))
     has_compactor = plan.strategy.compactor is not None
     return Goal(
         tokens,
@@ -657,6 +832,7 @@ def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
         size,
         has_compactor,
         is_auto,
+        THINNED_TURNS_MAX if plan.marks_gaps else window.count + 1,
     )
 
 

@@ -28,11 +28,14 @@ changes a file."""
 SEARCHED_BYTES_MAX = 16_384
 
 
-def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Group]) -> list[Group]:
+def step_order(
+    items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Group], thinned_turns: int
+) -> list[Group]:
     """Return the evictable messages in batches, in the order in which the strategy `auto` evicts
     them. A user's request is evicted together with the model's last response to it.
 
-    `by_turn` is the default eviction order. It supplies the summaries, which belong to no turn.
+    `by_turn` is the default eviction order. It supplies the summaries, which belong to no turn. All
+    but the newest `thinned_turns` turns leave first, in their order.
     """
     *earlier, last = map(_groups_of, find_turns(items, analysis))
     groups = [group for turn in earlier for group in turn]
@@ -40,7 +43,9 @@ def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Grou
     others = [[unit for unit in group if unit not in in_turns] for group in by_turn]
     replaced_turns = [group for group in others if len(group) > 1]
     summaries = [group for group in others if len(group) == 1]
-    return _files_last(items, [*replaced_turns, *groups, *summaries, *last])
+    by_age = [*replaced_turns, *groups, *summaries, *last]
+    old = sum(map(len, [*earlier, last][:-thinned_turns]))
+    return [*by_age[:old], *_files_last(items, by_age[old:])]
 
 
 def is_step(items: Sequence[Item], group: Group) -> bool:

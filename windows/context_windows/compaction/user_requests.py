@@ -13,6 +13,7 @@ Python gives the same result.
 """
 
 import re
+from bisect import bisect
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise, takewhile
@@ -20,7 +21,16 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT, stored_output
+from context_windows.formats.turns import unknown_fields
+from context_windows.messages.file_stubs import SIGN
+from context_windows.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    RESULT,
+    TEXT,
+    is_denial,
+    stored_output,
+)
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.synthetic_items import ListItem
 from context_windows.window.units import Analysis, Unit
@@ -44,6 +54,10 @@ _FROM_APP = re.compile(
 )
 """Matches the beginning of a user message that an app generated, such as the output of a
 command."""
+
+_PLAIN_LABEL = re.compile(r"\s*+(?:observation|output|result):", re.ASCII | re.IGNORECASE)
+"""Matches those beginnings that a person may type too. An app with real tool calls has no use for
+them."""
 
 _TYPED_TAGS = ("task", "feedback", "answer", "user_message", "user_query", "command-args")
 """The names of the tags in which apps wrap the text that the user typed."""
@@ -72,8 +86,8 @@ class Turn:
     """A request that the user wrote, and everything that follows it up to the next request."""
 
     request: Unit | None
-    """The unit (group of messages) that contains the user's request. None for the messages before
-    the first request in the window."""
+    """The unit (group of messages) that contains the user's request. None if there was none, or if
+    it has been evicted."""
     text: str = ""
     """The text that the user wrote in the request."""
     steps: list[list[Unit]] = field(default_factory=list)
@@ -89,20 +103,30 @@ class Typed(NamedTuple):
     text: str
     is_certain: bool
     """Whether the text is certainly the user's. False if a file or a web page in a tool's output
-    could have imitated it. Such text is never repeated to the model as the user's words, because
-    that would allow prompt injection."""
+    could have imitated it."""
+    is_result: bool
+    """Whether the text came in the result of a tool."""
+
+    @property
+    def is_quotable(self) -> bool:
+        """Whether the text may be repeated as the user's words. Quoting a tool's output in that way
+        would allow prompt injection."""
+        return self.is_certain and not self.is_result and SIGN not in self.text
 
 
 def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
     """Split a window at the user's requests, and return the turns, oldest first. Summaries and the
     system prompt belong to no turn."""
-    turns = [Turn(None)]
+    turns, gaps_passed = [Turn(None)], 0
     for unit in analysis.units:
         first = items[unit.positions[0]]
         if type(first) is not MessageItem or first.is_prompt:
             continue
+        if (gaps := bisect(analysis.gaps, first.seq)) > gaps_passed:
+            gaps_passed = gaps
+            turns.append(Turn(None))
         unit_items = [items[position] for position in unit.positions]
-        if text := "\n".join([typed.text for typed in typed_texts(unit_items)]):
+        if text := "\n".join([typed.text for typed in typed_texts(unit_items, analysis.has_calls)]):
             turns.append(Turn(unit, text))
         elif first.role == "user" and turns[-1].steps:
             turns[-1].steps[-1].append(unit)
@@ -158,9 +182,10 @@ def _whole_text(item: MessageItem) -> str:
     return _text_in(msgspec.json.decode(item.original)["parts"])
 
 
-def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
+def typed_texts(items: Sequence[Item], has_calls: bool = False) -> Iterator[Typed]:
     """Yield the texts in these items that a user wrote, rather than an app or a tool. A reply to a
-    tool that asks the user is found only if the tool call is among the items."""
+    tool that asks the user is found only if the tool call is among the items. `has_calls` says
+    that the conversation has real tool calls."""
     asking = set[str]()
     for item in items:
         if type(item) is not MessageItem or (item.is_plain and item.role != "user"):
@@ -168,7 +193,34 @@ def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
         calls = (info for info in item.parts if info.kind in (CALL, CALL_AND_RESULT))
         asking.update(info.call_id for info in calls if _ASKING_TOOL.search(info.name))
         if _may_have_typed_text(item, asking):
-            yield from _typed_in(item, asking)
+            yield from _typed_in(item, asking, has_calls)
+
+
+def speaker_name(item: Item) -> str:
+    """Return the `name` that tells the speakers of a group apart, or "" if the message has none."""
+    body = item.unedited_body()
+    if b'"name":' not in body or b'"source":' not in body:
+        return ""
+    name = unknown_fields(msgspec.json.decode(body)).get("name")
+    return name if isinstance(name, str) else ""
+
+
+def denied_calls(item: Item) -> list[str]:
+    """Return the ids of the tool calls that a person denies in this message. If a format cannot say
+    so, an app sets `"denied": true` in the `metadata` of the message with the result. If the
+    message has other results too, the value is a list of call ids."""
+    body = item.unedited_body()
+    if item.is_plain or not (b'denied"' in body or b'"approve' in body):
+        return []
+    message = msgspec.json.decode(body)
+    mark = message["metadata"].get("denied")
+    marked = mark if isinstance(mark, list) else ()
+    return [
+        info.call_id
+        for at, info in item.active_parts()
+        if is_denial(message["parts"][at])
+        or (info.ended and (mark is True or info.call_id in marked))
+    ]
 
 
 def is_app_output(texts: Sequence[str]) -> bool:
@@ -194,12 +246,15 @@ def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
     return b'"The user d' in item.original  # Both `_REFUSAL` and `_DENIAL` begin like this.
 
 
-def _typed_in(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:
+def _typed_in(item: MessageItem, asking: Container[str], has_calls: bool) -> Iterator[Typed]:
     previous = ""
     for position, part in enumerate(msgspec.json.decode(item.original)["parts"]):
-        info, text, is_certain = item.parts[position], "", True
+        info, text, is_certain, is_result = item.parts[position], "", True, True
         if info.kind == TEXT and item.role == "user":
-            text, is_certain = _typed_as_text(_with_header(previous, part["text"]))
+            text = _with_header(previous, part["text"])
+            is_result = bool(_RESULT_HEADER.match(text))
+            if not (has_calls and _PLAIN_LABEL.match(text)):
+                text, is_certain = _typed_as_text(text)
             previous = part["text"]
         elif info.kind in (RESULT, CALL_AND_RESULT):
             output = _text_in(stored_output(part))
@@ -208,7 +263,7 @@ def _typed_in(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:
             else:
                 text, is_certain = _reason_in(output), part.get("is_error") is True
         if text := text.strip(" \t\r\n"):
-            yield Typed(item, position, text, is_certain)
+            yield Typed(item, position, text, is_certain, is_result)
 
 
 def _typed_as_text(text: str) -> tuple[str, bool]:

@@ -156,7 +156,9 @@ def _request_message(part: Any) -> Json | None:
         items = part.content_items(mode="str", wrap_if_error=False)
         output = _content_parts(items) if part.files else part.model_response_str()
         result = {"type": "tool_result", "tool_call_id": part.tool_call_id, "output": output}
-        return {"role": "tool", "parts": [result]}
+        failed = {} if part.outcome == "success" else {"is_error": True}
+        metadata = {"denied": True} if part.outcome == "denied" else {}
+        return {"role": "tool", "parts": [result | failed], "metadata": metadata}
     if isinstance(part, ai.SpeechPart):
         return {"role": "user", "parts": _content_parts(part.content)}
     # Other text does not come from the user, so it must not take the place of the user's task.

@@ -155,7 +155,8 @@ class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     for a person's approval or denial of a call, and for tools that the provider ran itself."""
     output_tokens: int = 0
     """For a part that holds both a tool call and its result: how many of `tokens` are the
-    output."""
+    output. For a text or a tool call alone: the tokens of the excerpt that may outlast it in a
+    window (see `compaction.excerpts`), or 0 if they were not counted."""
     blank: bool = False
     """Whether the part has no content for a model."""
     cut_tokens: tuple[int, ...] = ()
@@ -358,6 +359,25 @@ def is_refused(part: Mapping[str, Any]) -> bool:
     has not yet responded."""
     is_answered = part.get("state") == "approval-responded"
     return is_answered and object_or_empty(part.get("approval")).get("approved") is False
+
+
+def is_denial(part: Mapping[str, Any]) -> bool:
+    """Whether the structure of a part says that a person did not allow a tool call. The output of a
+    tool cannot imitate this."""
+    output = object_or_empty(part.get("output"))
+    return (
+        part.get("state") == "output-denied"
+        or is_refused(part)
+        or (part["type"] == APPROVAL_RESPONSE and part.get("approved") is False)
+        or (part["type"] == "tool-result" and output.get("type") == "execution-denied")
+        or (part.get("item") == "mcp_approval_response" and output.get("approve") is False)
+    )
+
+
+def has_failed(part: Mapping[str, Any]) -> bool:
+    """Whether the part has the result of a tool call, and marks it as an error."""
+    outcome = _outcome(part, part_kind(part))
+    return outcome is not None and outcome[1]
 
 
 def envelope_of(piece: Piece) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from context_windows import formats, tokens
+from context_windows.compaction.excerpts import count_excerpt
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
 from context_windows.formats.reading.usage import UNKNOWN_MODEL, TokenUsage
@@ -146,7 +147,7 @@ def _prepare(
         bare_tokens=bare,
         compressed=compressed_outputs,
     )
-    if strategy.identifiers or strategy.notes:
+    if strategy.has_list:
         prepared = _with_list_costs(prepared, message, tokenizer, strategy)
     return _with_files(prepared, message.file_key) if message.file_key else prepared
 
@@ -195,6 +196,8 @@ def _with_list_costs(
             if strategy.identifiers
             else b"",
             sentence_tokens=count_sentences(part, role, count) if strategy.notes else b"",
+            output_tokens=info.output_tokens
+            or (count_excerpt(part, info, role, count) if strategy.is_auto else 0),
         )
         for part, info in zip(message.parts, prepared.parts, strict=True)
     ]

@@ -4,7 +4,7 @@
     [... 5200 characters omitted; read_message(seq=12)]    # in a request with these tools
 
 The hints are added just before a window is written, so they change neither compaction nor a stored
-window. The list of evicted values gets `LIST_HINT`, whose tokens are counted with the tools. A
+window. The first list or gap note gets `LIST_HINT`, whose tokens are counted with the tools. A
 marker was counted with `COSTLY_SEQ` in place of its number. With every tokenizer, that leaves room
 for its hint in the first million messages.
 """
@@ -18,6 +18,7 @@ from context_windows.formats.writing.preamble import definitions
 from context_windows.messages.cuts import CUT_TEXT, HINTED_CUT_TEXT
 from context_windows.messages.parts import HINTED_PLACEHOLDER_TEXT, PLACEHOLDER_TEXT
 from context_windows.window.items import Item, MessageItem
+from context_windows.window.list_entries import is_first_list
 from context_windows.window.synthetic_items import ListItem
 
 SEARCH, READ = "search_history", "read_message"
@@ -47,7 +48,7 @@ def with_hints(items: Sequence[Item], tools: bytes) -> Sequence[Item]:
 
 
 def _with_hint(item: Item) -> Item:
-    if type(item) is ListItem:
+    if type(item) is ListItem and is_first_list(item.entries):
         message = msgspec.json.decode(item.body)
         message["parts"][0]["text"] += LIST_HINT
         return replace(item, body=msgspec.json.encode(message))

@@ -116,7 +116,7 @@ def note_weight(sentence: str, role: str, tokens: int, earlier: Counter[bytes]) 
         WORD_WEIGHT * min(len(word), WORD_BYTES) // (WORD_BYTES * (1 + earlier[word]))
         for word in words_in([sentence])
     )
-    if _is_question(sentence):
+    if is_question(sentence):
         novelty //= QUESTION_DIVISOR
     weight = novelty // (tokens + SENTENCE_TOKENS)
     return weight + USER_WEIGHT if role == "user" else weight
@@ -127,10 +127,10 @@ def may_retract(sentence: str) -> bool:
     question, and contains a negation in one of a dozen languages or an English word such as
     "cancelled"."""
     negates = any(each in sentence for each in _NEGATIONS) or _NEGATING_WORD.search(f" {sentence}")
-    return bool(negates) and not _is_question(sentence)
+    return bool(negates) and not is_question(sentence)
 
 
-def _is_question(sentence: str) -> bool:
+def is_question(sentence: str) -> bool:
     return sentence.endswith(_QUESTION_MARKS) or bool(_THAI_QUESTION.search(sentence))
 
 

@@ -7,10 +7,10 @@ docs/design/windows.md ("Calls and results") gives the rules for special cases.
 Invariants: each item is in exactly one unit; `link` finds the same unanswered calls as adding the
 items one by one with `Window.join`.
 
-A provider's own summary (Claude's `compaction` block, OpenAI's `compaction` item) replaces all
-earlier messages, which the provider then ignores. Those messages therefore count as 0 tokens, and
-the newest such summary is never evicted. The messages stay in the window until the next eviction,
-so that a request is returned as it was received.
+The newest summary of a provider's own compaction is never evicted. Claude ignores all messages
+before its `compaction` block, so those count as 0 tokens. They stay in the window until the next
+eviction, so that a request is returned as it was received. OpenAI does read the messages before its
+`compaction` item.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,14 @@ from itertools import islice
 
 import msgspec
 
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, PartInfo
+from context_windows.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    PROVIDER_SUMMARY,
+    RESULT,
+    PartInfo,
+    summary_provider,
+)
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, edited
 from context_windows.window.synthetic_items import (
     ListItem,
@@ -334,6 +341,14 @@ class Analysis(msgspec.Struct, eq=False):
     task. They are also listed in `first`."""
     whole_calls: set[str] = set()
     """The ids of the tool calls whose results must not be truncated."""
+    whole: list[Unit] = []
+    """The kept requests and answers whose text fits, and must not be truncated."""
+    notes_tokens_min: int = 0
+    """The tokens that are needed to mark the gaps between the kept messages."""
+    gaps: Sequence[int] = ()
+    """The ascending sequence numbers of evicted requests, at least one for each gap."""
+    has_calls: bool = False
+    """Whether the conversation is known to have real tool calls."""
 
     def keep(self, unit: Unit) -> None:
         """Exempt a group of messages from eviction, and from the strategy's maximum number of
@@ -404,6 +419,15 @@ def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
     return None
 
 
+def find_claude_summary(items: Sequence[Item]) -> tuple[int, int] | None:
+    """As `find_provider_summary`, but only if the summary is Claude's, and so replaces all messages
+    before it."""
+    if found := find_provider_summary(items):
+        part = msgspec.json.decode(items[found[0]].unedited_body())["parts"][found[1]]
+        return found if summary_provider(part) == "anthropic" else None
+    return None
+
+
 def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, Unit | None]:
     """Number the turns of a window, each of which starts at a user message, and store the numbers
     in `Unit.turn`. Returns the last turn's number, and the group of items with the last user
@@ -441,15 +465,14 @@ def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
     return list(found.values())
 
 
-def discounted(items: Sequence[Item]) -> list[Item] | None:
+def discounted(items: Sequence[Item], found: tuple[int, int] | None) -> list[Item] | None:
     """Set the token counts to 0 for the messages that the provider has summarized with its own
-    compaction, because the provider no longer reads them. Returns the new items, or None if no
-    count changes.
+    compaction, because the provider no longer reads them. `found` is the position of its summary.
+    Returns the new items, or None if no count changes.
 
     System and pinned messages keep their counts. So do tool calls that had no result yet when the
     summary was written.
     """
-    found = find_provider_summary(items)
     if found is None:
         return None
     end, part = found

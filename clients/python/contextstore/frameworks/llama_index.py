@@ -41,7 +41,8 @@ USAGE = "contextstore_usage"
 """The key in `additional_kwargs` that carries the usage of an answer until it is stored."""
 _BLOCK_TEXT = re.compile(
     r"<recalled>\n[^\n]*\n\d.*\n</recalled>"
-    r"|\[Values from earlier messages, for reference]\n.+",
+    r"|\[Values from earlier messages, for reference]\n.+"
+    r"|\[(?:Earlier messages and their|Some of the assistant's|Values from tools\.) [^\n]+].*",
     re.DOTALL,
 )
 _BLOCK: TypeAdapter[Any] = TypeAdapter(ContentBlock)

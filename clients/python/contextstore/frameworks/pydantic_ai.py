@@ -326,7 +326,12 @@ def _stored(message: JsonObject) -> Iterator[JsonObject]:
     for role, own in groups or [(empty, [])]:
         parts: list[JsonObject] = []
         outline = {**message, "parts": [_outlined(part, parts) for part in own]}
-        stored = {"role": role, "parts": [*parts, {"type": OUTLINE, "providerOptions": outline}]}
+        stored: JsonObject = {
+            "role": role,
+            "parts": [*parts, {"type": OUTLINE, "providerOptions": outline}],
+        }
+        if denied := [part["tool_call_id"] for part in own if part.get("outcome") == "denied"]:
+            stored["metadata"] = {"denied": denied}
         yield with_usage(stored, message.get("usage"), message.get("model_name"))
 
 

@@ -318,7 +318,7 @@ async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | Non
 
     def check() -> bool:
         if recounts:
-            window.replace_items(recounted_items(window.items, recounts))
+            window.replace_items(recounted_items(window.items, recounts, plan.revision))
         return is_due(window, plan)
 
     return await in_thread_if(window.count > LONG_ITEMS, check)

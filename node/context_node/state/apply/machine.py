@@ -321,7 +321,7 @@ class Machine(ShardState):
                 event = self._refill(context, command.head, refilled, command.rules)
             else:
                 is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
-                is_changed = self._recount(context, command.recounts or ())
+                is_changed = self._recount(context, command.recounts or (), command.rules)
                 event = self.settle(
                     context, command.rules, is_changed=is_changed, is_bound=is_changed or is_bound
                 )
@@ -349,13 +349,13 @@ class Machine(ShardState):
         self.touch(context)
         return compaction_event(context)
 
-    def _recount(self, context: Context, recounts: Sequence[Recount]) -> bool:
+    def _recount(self, context: Context, recounts: Sequence[Recount], rules: Rules) -> bool:
         """Replace the token counts of the window's items. Returns whether the cost of any item
         changed."""
         if not recounts:
             return False
         items = context.window.items
-        new = recounted_items(items, recounts)
+        new = recounted_items(items, recounts, rules.compaction_revision)
         if [item.tokens for item in new] == [item.tokens for item in items]:
             return False
         context.window.replace_items(new)

@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.state.shard.commands import Recount
+from context_windows.compaction.plan import after_provider_summary
 from context_windows.messages.parts import encode_json
 from context_windows.window.items import Item, MessageItem, edited
 from context_windows.window.list_entries import ListEntry, count_pair
@@ -16,14 +17,15 @@ from context_windows.window.synthetic_items import (
     list_item,
     recounted_summary,
 )
-from context_windows.window.units import discounted
 
 
-def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
+def recounted_items(
+    items: Sequence[Item], recounts: Sequence[Recount], revision: int
+) -> list[Item]:
     """The items of a window with their new counts."""
     by_seq = by_item(recounts)
     new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
-    return discounted(new) or new
+    return after_provider_summary(new, revision) or new
 
 
 def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
@@ -35,9 +37,10 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """The item with its new counts. Summaries with the same seq take the counts in window order."""
+    """The item with its new counts. Lists, and summaries with one seq, take them in window
+    order."""
     if recounts and type(item) is ListItem:
-        return list_item(recounted_entries(item.entries, recounts[0].counts))
+        return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
     if not recounts or not isinstance(item, MessageItem | SummaryItem | RecalledItem):
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens

@@ -442,10 +442,10 @@ def rebuilt(
     unread = max(through_seq, meta.sealed_seq, meta.history.recounted_seq) + 1
     for seq in seqs_in(without(meta.visible().between(unread, meta.last_seq), held)):
         added.append(restored_item(StoredMessage(*context.recent_row(seq))))
-    # The list stays behind the item before it.
-    seqs: dict[Item, int] = {
-        item: before.seq for before, item in pairwise(items) if type(item) is ListItem
-    }
+    seqs: dict[Item, int] = {}
+    for before, item in pairwise(items):
+        if type(item) is ListItem:  # It stays behind the item before it.
+            seqs[item] = seqs.get(before, before.seq)
     items = sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind))
     for returned in merged([(item.seq, item.seq) for item in added]) if seqs else ():
         items = without_entries(items, returned)

@@ -16,8 +16,9 @@ from context_windows.compaction.plan import (
 from context_windows.messages.rewrites import Rewrite
 from context_windows.window.extents import add_extents, to_extents
 from context_windows.window.items import Item
+from context_windows.window.list_entries import is_gap_note
 from context_windows.window.ranges import Range
-from context_windows.window.synthetic_items import RecalledItem
+from context_windows.window.synthetic_items import ListItem, RecalledItem
 from context_windows.window.units import link
 from context_windows.window.window import Window
 
@@ -99,6 +100,8 @@ class Fitting:
             is_rewritten = bool(window.join(item))
             if type(item) is RecalledItem or item.seq in self._batched:
                 continue  # It is fitted together with its question, or the rest of its append.
+            if type(item) is ListItem and is_gap_note(item.entries):
+                continue  # A compaction finds its place by the message that follows it.
             arrived = arrival(item, at_ms, earlier_ms)
             outcome = compact(window, plan, arrived) if self._stuck < STUCK_MAX else NOTHING
             self.skipped += outcome.skipped

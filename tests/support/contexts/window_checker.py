@@ -1,0 +1,207 @@
+"""Checks the promises W15 to W18 on the windows of `fit`, by what a model would read.
+
+    PYTHONPATH=tests .venv/bin/python -m support.contexts.window_checker [BUDGET LOGS...]
+
+Without arguments it checks generated chats. It shares no code with compaction, so it also runs with
+an earlier release. It prints the number of windows that break each promise.
+"""
+
+import json
+import re
+import sys
+import warnings
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from itertools import pairwise
+from random import Random
+from typing import Any
+
+from context_windows import FitWarning, fit
+from context_windows.replay.samples import Sample
+from support.contexts.ordinary_chats import ordinary_chat
+
+Json = dict[str, Any]
+END_CHARS = 25
+_FROM_APP = re.compile(r"<[a-z_-]+[ >]|\[Request interrupted")
+
+
+@dataclass
+class Message:
+    seq: int | None
+    role: str
+    name: str
+    text: str
+    calls: int
+    outputs: list[str]
+    tokens: int
+    is_typed: bool
+    is_answer: bool
+
+
+def read(message: Json) -> Message:
+    parts, role = message["parts"], message["role"]
+    text = flat(" ".join(part["text"] for part in parts if part["type"] == "text"))
+    calls = sum(part["type"] in ("tool_call", "tool_use") or "state" in part for part in parts)
+    outputs = [part.get("output") or part.get("content") for part in parts]
+    is_typed = message["metadata"].get("typed") is not False and not _FROM_APP.match(text)
+    return Message(
+        seq=message["seq"],
+        role=role,
+        name=message.get("source", {}).get("members", {}).get("name", ""),
+        text=text,
+        calls=calls,
+        outputs=[flat(each[-60:]) for each in outputs if isinstance(each, str)],
+        tokens=message["token_count"],
+        is_typed=role == "user" and bool(text) and is_typed,
+        is_answer=role == "assistant" and parts[-1]["type"] == "text",
+    )
+
+
+def flat(text: str) -> str:
+    return " ".join(text.split())
+
+
+class Checker:
+    """Compares one window with the history from which it was made."""
+
+    def __init__(self, history: list[Message], window: list[Message], budget: int) -> None:
+        self.history, self.window, self.budget = history, window, budget
+        self.present = {each.seq: at for at, each in enumerate(window) if each.seq}
+        self.added = [at for at, each in enumerate(window) if not each.seq and each.text]
+        self.typed = [at for at, each in enumerate(history) if each.is_typed]
+
+    def faults(self) -> Iterator[tuple[str, str]]:
+        rules = self.what_fits, self.replies, self.gaps, self.authors
+        for number, rule in enumerate(rules, 15):
+            if fault := next(rule(), None):
+                yield f"W{number}", fault
+
+    def what_fits(self) -> Iterator[str]:
+        history = self.history
+        if sum(each.tokens for each in self.window) > self.budget:
+            yield "the window exceeds its budget"
+        markers = [each for each in self.window if not (each.seq or each.text)]  # for lost results
+        fits = sum(each.tokens for each in (*history, *markers)) <= self.budget
+        if fits and [each for each in self.window if each not in markers] != history:
+            yield "a history that fits has changed"
+        if len(self.typed) > 1 and history[-1].is_typed and history[-2].is_answer:
+            system = [each for each in history if each.role == "system"]
+            last = [*system, history[self.typed[-2]], *history[-2:]]
+            if sum(each.tokens for each in last) <= self.budget - 100:
+                for each in last:
+                    at = self.present.get(each.seq or 0)
+                    if at is None or self.window[at].text != each.text:
+                        yield f"message {each.seq} of the last exchange is not whole"
+
+    def replies(self) -> Iterator[str]:
+        for at in self.typed:
+            reply, question = self.history[at], self.history[at - 1]
+            if not at or not question.is_answer:
+                continue
+            if reply.seq in self.present:
+                position, before = self.present[reply.seq], ""
+            elif found := self.quote_of(reply):
+                position, before = found
+            else:
+                continue
+            previous = self.window[position - 1].text if position else ""
+            if question.text[-END_CHARS:] not in (previous + before)[-400:]:
+                yield f"message {reply.seq} lacks its question"
+
+    def gaps(self) -> Iterator[str]:
+        turn, previous, lost = -1, -1, list[Message]()
+        for each in self.history:
+            if each.seq not in self.present:
+                lost += [each] if each.text or each.calls else []
+                continue
+            position = self.present[each.seq]
+            # Missing steps may be announced at the beginning of their turn.
+            if any(one.is_typed for one in lost) or (lost and each.is_typed):
+                turn = previous
+            is_announced = any(
+                "left out" in self.window[at].text for at in self.added if turn < at < position
+            )
+            if (lost or self.window[position].calls < each.calls) and not is_announced:
+                yield f"nothing shows the gap before message {each.seq}"
+            turn, previous, lost = position if each.is_typed else turn, position, []
+
+    def authors(self) -> Iterator[str]:
+        added = " ".join(self.window[at].text for at in self.added)
+        for each in self.history:
+            for end in (output[-END_CHARS:] for output in each.outputs):
+                is_repeated = end.count(" ") >= 3 and end in added
+                if is_repeated and not any(end in one.text for one in self.history):
+                    before = added.partition(end)[0]
+                    if (
+                        "assistant called:" not in before[-200:]
+                        and "Values from tools" not in before.rpartition("[")[2]
+                    ):
+                        yield f"the result in message {each.seq} is quoted"
+            if each.name and (found := self.quote_of(each)) and each.name not in found[1][-40:]:
+                yield f"the quote of message {each.seq} lacks its speaker"
+        answered = max((at for at, each in enumerate(self.history) if each.is_answer), default=-1)
+        running = next((self.history[at] for at in self.typed if at > answered), None)
+        if running and running.seq not in self.present:
+            yield f"the running request {running.seq} has left"
+
+    def quote_of(self, message: Message) -> tuple[int, str] | None:
+        """The position of the added message that quotes this one, and its text before the quote.
+        None also if the words could be another message's."""
+        if message.seq in self.present or not message.is_typed:
+            return None
+        for at in self.added:
+            found = as_quote(message.text[:200]).search(self.window[at].text)
+            if found and sum(message.text[:200] in each.text for each in self.history) == 1:
+                return at, found.string[: found.start() + 1]
+        return None
+
+
+@cache
+def as_quote(text: str) -> re.Pattern[str]:
+    return re.compile(f"(?:(?<=user):|(?<=\\)):|(?<= )-) {re.escape(text)}")
+
+
+def faults_in(messages: list[Json], budget: int) -> Iterator[tuple[str, str]]:
+    """Yield the broken promises of each model call, with a description, and ("calls", "")."""
+
+    def window(count: int, budget: int) -> list[Message]:
+        fitted = fit(messages[:count], model="gpt-5", budget=budget, format="parts")
+        return [*map(read, fitted.messages)]
+
+    history = [each for each in window(len(messages), 10_000_000) if each.seq]
+    for at, (last, following) in enumerate(pairwise(history), 1):
+        if last.role != "assistant" and following.role == "assistant" and last.seq:
+            yield "calls", ""
+            for promise, fault in Checker(history[:at], window(last.seq, budget), budget).faults():
+                yield promise, f"after message {last.seq}: {fault}"
+
+
+def generated(seed: int) -> tuple[list[Json], int]:
+    rng = Random(seed)
+    budget = rng.choice((2_000, 4_000, 8_000))
+    return ordinary_chat(rng, budget), budget
+
+
+def recorded(budget: int, paths: list[str]) -> Iterator[tuple[list[Json], int]]:
+    for chosen in Sample(paths, 1, None):
+        if not any("parent" in each for each in chosen.chat.messages):
+            yield chosen.chat.messages, budget
+
+
+def main(words: list[str]) -> None:
+    warnings.simplefilter("ignore", FitWarning)
+    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18"), 0))
+    chats = recorded(int(words[0]), words[1:]) if words else map(generated, range(40))
+    for number, chat in enumerate(chats):
+        found = [*faults_in(*chat)]
+        counts.update(promise for promise, _ in found)
+        for promise, fault in dict(found[::-1]).items():
+            if fault:
+                print(f"{promise} in chat {number}, {fault}", file=sys.stderr)
+    print(json.dumps(counts))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
