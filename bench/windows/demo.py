@@ -2,8 +2,8 @@
 
     demo.py [--data PATH] [OPTIONS OF THE COMMAND]
 
-By default it downloads them from github.com/entireio/entire-graph (MIT License). No policy was
-tuned on these logs. PATH is a clone of that repository, or a file or folder of your conversations.
+By default it downloads them from github.com/entireio/entire-graph (MIT License). PATH is a clone of
+that repository, or a file or folder of your conversations.
 """
 
 import argparse
