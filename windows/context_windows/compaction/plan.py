@@ -626,7 +626,9 @@ def _shorten_steps(window: Window, plan: Plan, analysis: Analysis) -> bool:
     target by itself. If the window is still too large, the oldest steps are dropped whole.
     """
     unit = analysis.unit_of[len(window.items) - 1] if window.items else None
-    if _fits_with_quotes(window, plan) or unit is None or unit.in_prefix or not unit.floor:
+    # Under `auto`, earlier answers have lost their steps by now, which may have freed too little.
+    is_enough = _fits_with_quotes(window, plan) and not plan.marks_gaps
+    if is_enough or unit is None or unit.in_prefix or not unit.floor:
         return False
     steps = find_steps(window.items, unit.positions, analysis.whole_calls)
     if steps is None:
