@@ -127,7 +127,8 @@ class UpgradeRun(ClientRun):
             python, "-m", "context_node", *words, *url, stdout=asyncio.subprocess.PIPE
         )
         output, _ = await process.communicate()
-        assert process.returncode == 0, output
+        # `status` also exits with an error while a replica lags, which this load may cause.
+        assert process.returncode == 0 or output.startswith(b"Serving."), output
         return output.decode()
 
 
