@@ -8,7 +8,7 @@ import { Store } from "contextstore-client";
 
 const WRITERS = 4;
 const END = "end";
-const CHATS = ["chat-1", "chat-2", "chat-3"];
+const CHATS = ["js-1", "js-2", "js-3"];
 
 const urls = process.env.CONTEXTSTORE_URL?.split(",") ?? [];
 const content = (/** @type {string} */ text) => ({ role: "user", content: text });
