@@ -75,12 +75,15 @@ def test_make_chat_serves_a_page_from_its_node(clone: Path) -> None:
         "CONTEXTSTORE_URL": f"http://127.0.0.1:{port}",
         "NEXT_TELEMETRY_DISABLED": "1",
     }
-    with running_process(["make", "chat"], cwd=clone, ready=False, **settings) as app:
+    with (
+        running_process(["make", "chat"], cwd=clone, ready=False, **settings) as app,
+        httpx.Client() as http,
+    ):
 
         def shows_a_chat() -> bool:
             assert app.process.poll() is None, "".join(app.said + app.errors)
             with suppress(httpx.TransportError):
-                page = httpx.get(f"http://localhost:{page_port}", follow_redirects=True)
+                page = http.get(f"http://localhost:{page_port}", follow_redirects=True)
                 return page.is_success and "New chat" in page.text
             return False
 
