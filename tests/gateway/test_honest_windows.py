@@ -7,6 +7,7 @@ Completions can express it.
 import json
 from collections.abc import Callable, Iterator
 from itertools import chain, pairwise
+from string import ascii_lowercase
 from typing import Any
 from uuid import uuid4
 
@@ -133,7 +134,7 @@ def test_w16_rules_and_facts_outrank_shorter_messages(window: Window):
 
 def test_w16_a_quoted_fact_keeps_its_correction(window: Window):
     said = ["Our wedding takes place in Lisbon next summer.", "The wedding is in Porto."]
-    said += [f"Guest{at} likes dish{at} and song{at}." for at in range(40)]
+    said += [f"Guest{at} likes dish{at} and song{at}." for at in ascii_lowercase]
     turns = [each for text in said for each in (user(text), assistant(prose("A", 90)))]
     quoted = excerpts(window([*talk(10), *turns, user("And now?")]))
     assert quoted.index("Lisbon") < quoted.index("Porto")

@@ -97,13 +97,14 @@ class KeptConversation(KeptUnits):
                 exchanges[-1].requests.append(spoken[0])
             responses = filter(self._is_response, reversed(spoken))
             if answer := [*islice(takewhile(self._is_answer, responses), ANSWER_MESSAGES_MAX)]:
-                exchanges[-1].answer = answer
+                earlier = takewhile(lambda unit: self._first(unit).is_plain, answer[1:])
+                exchanges[-1].answer = [answer[0], *earlier]
         return exchanges
 
     def _keep_newest(self, exchange: Exchange) -> None:
         """Keep the newest request and its answer whole if they fit, and leave room for the newest
         step."""
-        self._reserve(min(NOTE_TOKENS_MIN, self.room // 4))
+        self._reserve(NOTE_TOKENS_MIN)
         for unit in (*exchange.requests[-1:], *exchange.answer):
             if (share := self._whole_share(unit)) <= self._free_share:
                 self._free_share -= share
