@@ -15,6 +15,8 @@ from support.machine.loops import Run
 from support.machine.temporary_files import keep_temporary_files_in_memory
 from support.machine.waiting import until
 
+LONGEST_FILES = "tests/simulation/test_simulation.py", "tests/ways_in/"
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
@@ -42,6 +44,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if (test := item.nodeid.partition("[")[0]) in sampled:
                 item.add_marker(pytest.mark.slow)
             sampled.add(test)
+    # Started last, the longest files would keep one worker busy while the others are idle.
+    items.sort(key=lambda item: not item.nodeid.startswith(LONGEST_FILES))
     repeated = [name for name, count in Counter(item.nodeid for item in items).items() if count > 1]
     if repeated:
         raise pytest.UsageError(f"several tests have the name {repeated[0]}")
