@@ -23,6 +23,7 @@ from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.bills import UsageFilter, bill_for, estimated_tokens
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names, max_tokens_of
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
+from context_gateway.protocol.outputs import ENDINGS, ending_marks
 from context_gateway.request_fitter import Count, RequestFitter
 from context_gateway.services import Services
 from context_gateway.upstream import Prompt
@@ -166,7 +167,9 @@ class Completion:
             services.recorder.report(self._tenant, bill)
         elif self._tenant is not None:
             settings = recorded_settings(request.model, self._limits, self._named)
-            chat = Chat(request.messages, [answer.message()], "openai", bill, self._names, settings)
+            message, reason = answer.message(), (answer.finish_reason or "").lower()
+            marks = ending_marks(ENDINGS.get(reason, reason), calls_tools="tool_calls" in message)
+            chat = Chat(request.messages, [message], "openai", bill, self._names, settings, marks)
             services.recorder.record(self._tenant, chat)
 
 

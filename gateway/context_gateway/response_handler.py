@@ -46,7 +46,7 @@ from context_gateway.protocol.items import (
     output_digest,
     without_logprobs,
 )
-from context_gateway.protocol.outputs import Output
+from context_gateway.protocol.outputs import Output, ending_marks
 from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
 from context_gateway.request_fitter import Count, RequestFitter
@@ -440,7 +440,9 @@ class ResponseHandler:
             answer = [*map(without_logprobs, output.items)]
             settings = recorded_settings(request.model, self._limits, self._named)
             asked, answer = envelopes_first(request.items), envelopes_first(answer)
-            chat = Chat(asked, answer, FORMAT, bill, self._names, settings)
+            calls_tools = any(item["type"] in CALLS for item in output.items)
+            marks = ending_marks(output.incomplete_reason, calls_tools=calls_tools)
+            chat = Chat(asked, answer, FORMAT, bill, self._names, settings, marks)
             self._services.recorder.record(self._tenant, chat)
 
     def _bill(self, output: Output) -> Bill:

@@ -6,7 +6,7 @@ import re
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 import anyio
@@ -16,6 +16,7 @@ import pytest
 import contextstore
 from contextstore import AsyncStore, Context, Store
 from contextstore.core.turns import answer_in
+from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 
 QUESTION = {"id": "m1", "role": "user", "content": "Is it warm in Oslo?"}
@@ -72,11 +73,11 @@ def test_two_questions_at_once_get_their_own_answers(chat: Context) -> None:
     assert chat.turn({**QUESTION, "id": "m2"}).answer == "Yes."
 
 
-def test_a_turn_whose_worker_died_is_taken_over(chat: Context) -> None:
+def test_a_turn_whose_worker_hangs_is_taken_over(chat: Context) -> None:
     dead = chat.turn(QUESTION, answer_s=0.5)
     dead.append(CALL)
 
-    second = chat.turn(QUESTION, answer_s=0.5)
+    second = chat.turn(QUESTION)
     assert second.answer is None
     second.append(RESULT)
     with pytest.raises(contextstore.TurnTaken):
@@ -84,11 +85,11 @@ def test_a_turn_whose_worker_died_is_taken_over(chat: Context) -> None:
     second.append(ANSWER)
 
     assert chat.turn(QUESTION).answer == "No."
-    assert chat.info().last_seq == 4
+    assert len(chat.page().seqs) == 4
 
 
 def test_a_turn_whose_worker_failed_goes_on_at_once(chat: Context) -> None:
-    """The next worker does not wait for `answer_s`, which is two minutes."""
+    """The next worker does not wait for `answer_s`, nor for the end of the lease."""
     for message in (CALL, RESULT, None):
         with pytest.raises(ZeroDivisionError), chat.turn(QUESTION) as turn:
             if message is not None:
@@ -143,7 +144,7 @@ class Cancelling(httpx.AsyncHTTPTransport):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("by_scope", [True, False], ids=["anyio", "asyncio"])
-@pytest.mark.parametrize("requests", range(1, 7))
+@pytest.mark.parametrize("requests", range(1, 4))
 def test_a_turn_that_is_cancelled_anywhere_goes_on_at_once(
     node: RunningNode, chat: Context, requests: int, by_scope: bool
 ) -> None:
@@ -167,7 +168,7 @@ def test_a_turn_that_is_cancelled_anywhere_goes_on_at_once(
 
     asyncio.run(cancelled())
     asyncio.run(retried())
-    assert chat.info().last_seq == 4
+    assert len(chat.page().seqs) == 4
 
 
 def test_a_turn_goes_on_at_its_question_after_the_user_has_edited_it(chat: Context) -> None:
@@ -231,9 +232,12 @@ def test_streamed_text_becomes_the_answer(chat: Context) -> None:
     with chat.turn(QUESTION) as turn:
         for piece in (None, "It is", " cold", "."):
             turn.write(piece)
-        assert chat.page().messages[-1]["parts"][0]["text"].startswith("It is")
+        wait_until(lambda: chat.page().metadata.get(2, {}).get("unfinished"), "the draft")
     assert turn.answer == chat.turn(QUESTION).answer == "It is cold."
-    assert (chat.page().seqs, chat.page().metadata) == ([1, 2], {2: {"turn": "m1"}})
+    assert (chat.page().seqs, chat.page().metadata) == (
+        [1, 2],
+        {2: {"turn": "m1", "ending": "completed"}},
+    )
 
 
 SAID = [{"type": "text", "text": "No."}]
@@ -270,6 +274,8 @@ def test_the_whole_response_replaces_the_streamed_text(
             turn.write("N" if each is chat else None)
             turn.append(RESPONSES[format])
         assert turn.answer == each.turn(QUESTION).answer == "No."
+        endings = [message["metadata"].get("ending") for message in each.history()]
+        assert endings[-1] == turn.ending == "completed" and not any(endings[:-1])
     shown = chat.window(format).messages
     if format == "langchain":  # Only this window has the ids of the store.
         shown = json.loads(re.sub(r', "id": "answer-[^"]+"', "", json.dumps(shown)))
@@ -293,6 +299,7 @@ def test_half_an_answer_stays_when_the_connection_drops(
     asyncio.run(dropped())
     assert texts(chat)[1:] == ["It is co"]
     assert chat.page().metadata[2]["incomplete"] is True
+    assert chat.page().metadata[2]["ending"] == "stopped"
 
     if moves_on:
         chat.append({"role": "user", "content": "And in Rome?"})
@@ -330,3 +337,48 @@ def test_streamed_text_does_not_bring_back_a_purged_context(chat: Context) -> No
         turn.write("It is")
         chat.delete(purge=True)
     assert chat.page().last_seq == 0
+
+
+def test_a_safe_turn_makes_three_requests(node: RunningNode, chat: Context) -> None:
+    sent: list[httpx.Request] = []
+    with Store(node.url, http=httpx.Client(event_hooks={"request": [sent.append]})) as store:
+        with (same := store.context(chat.id)).turn(QUESTION) as turn:
+            turn.append(ANSWER, window=same.window("openai"))
+        # On a slow machine, the lease may be renewed.
+        paths = [each.url.path.rpartition("/")[2] for each in sent if each.method != "PUT"]
+    assert paths == ["messages", "context", "messages"]
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        {"choices": [{"message": ANSWER, "finish_reason": "length"}]},
+        {**RESPONSES["openai-responses"], "incomplete_details": {"reason": "max_output_tokens"}},
+        {**RESPONSES["anthropic"], "stop_reason": "max_tokens"},
+        {"candidates": [{**RESPONSES["gemini"]["candidates"][0], "finishReason": "MAX_TOKENS"}]},
+        {**RESPONSES["bedrock"], "stopReason": "max_tokens"},
+    ],
+)
+def test_a_response_that_was_cut_has_the_ending_length(chat: Context, response: Any) -> None:
+    chat.turn(QUESTION).append(response)
+    assert chat.turn(QUESTION).ending == "length"
+
+
+def test_with_threads_followers_get_live_text_and_a_stop_ends_the_block(chat: Context) -> None:
+    shown = ""
+
+    def stop_at_live_text() -> int:
+        with closing(chat.follow()) as messages:
+            next(each for each in messages if "live" in each)
+        return chat.stop()
+
+    def write() -> None:
+        nonlocal shown
+        turn.write("word ")
+        shown += "word "
+
+    with ThreadPoolExecutor() as pool, chat.turn(QUESTION) as turn:
+        stopped = pool.submit(stop_at_live_text)
+        wait_until(write, "the stop", every_s=0.02)
+    assert (stopped.result(), turn.answer, turn.ending) == (1, shown, "stopped")
+    assert texts(chat)[1] == shown

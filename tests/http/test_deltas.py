@@ -1,16 +1,12 @@
-"""A delta has the effect of a whole save, costs what is new, and is safe to retry."""
+"""A delta has the effect of a whole save, and is safe to retry."""
 
-import gc
 import os
-import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from copy import deepcopy
 from pathlib import Path
 from random import Random
 from typing import Any
 
-import msgspec
 import pytest
 
 from context_node.base.config.settings import HttpLimits
@@ -19,17 +15,9 @@ from context_node.cluster.replication.local_history import hot_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
-from context_node.service.appends import deltas
-from context_node.service.appends.deltas import Deltas
-from context_node.state.shard.commands import encode_command
+from context_node.service.streams.subscriptions import _changes
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
-from context_node.state.window.stored_items import info_decoder
-from context_windows import tokens
-from context_windows.messages.cuts import all_cuts
-from context_windows.window.window import Window
-from contextstore.core.deltas import Saved, apply_changes, find_delta
-from contextstore.core.following import Lines
-from support.api.http_api import Api, Response, appended
+from support.api.http_api import Api, Response
 from support.contexts.growing_forms import FORMS
 from support.machine.effort import examples
 from support.nodes.in_process import http_api
@@ -89,6 +77,13 @@ async def said(api: Api) -> str:
     return text
 
 
+def find_delta(saved: Any, version: int, form: Any) -> Any:
+    """The delta that a client of 0.2 sends; None if more than the ends of strings has changed."""
+    changes = _changes({**saved, "open": None}, {**form, "open": None}, ())
+    delta = {"id": form["id"], "base_version": version, "changes": changes, "open": form["open"]}
+    return delta if all("text" in each for each in changes) else None
+
+
 class Twins:
     """Two contexts with the same life. One gets deltas where the other gets whole messages."""
 
@@ -113,19 +108,19 @@ class Twins:
             texts[number >= count // 2] += "".join(rng.choices(PIECES, k=rng.randint(1, 16)))
             form = {**make(*texts), "id": name, "open": number < count - 1 or rng.random() < 0.6}
             whole = {"message": form, **more}
-            delta = saved and find_delta(saved, form)
+            delta = saved and find_delta(*saved, form)
             request = (f"{ours}/deltas", {**delta, **more}) if delta else (ours + path, whole)
             result = await self.api.call("POST", *request)
             assert result.status == 201, result.body
             assert result.json == (await self.api.call("POST", other + path, whole)).json
             saved, self.deltas = (
-                Saved(form, format, result.json["version"]),
+                (form, result.json["version"]),
                 self.deltas + bool(delta),
             )
             if rng.random() < 0.2:
                 await self.replica.flusher.stored()
             if rng.random() < 0.2:
-                assert (await self.api.call("POST", *request)).json["version"] == saved.version
+                assert (await self.api.call("POST", *request)).json["version"] == saved[1]
             if rng.random() < 0.1 and form["open"]:
                 await self.both("PUT", f"/messages/{result.json['seq']}/pin")
             await self.compare()
@@ -179,46 +174,20 @@ async def test_h1_a_life_with_deltas_equals_one_with_whole_saves(tmp_path: Path)
             assert twins.stored(twins.ids[0], ids) == twins.stored(twins.ids[1], ids), seed
 
 
-async def test_w1_the_bounds_of_an_open_messages_cuts_are_not_too_low(tmp_path: Path) -> None:
-    async with running(tmp_path) as (api, replica):
-        version = await begin(api, "Plain words. " * 200)
-        for text in (" More.", "𒀀𒀁" * 300, " Plain again." * 50, "𒀂" * 100):
-            version = (await grow(api, version, text)).json["version"]
-        context = replica.context("c")
-        assert context is not None and context.meta.opened[0].has_cut_bounds
-        (mark,) = info_decoder.decode(context.recent_row(1)[2]).parts
-        cuts = all_cuts({"type": "text", "text": await said(api)})
-        for bound, cut in zip(mark.cut_tokens, cuts, strict=True):
-            assert bound >= tokens.count_part("o200k_base", cut)
-        window = (await api.get(f"{PATH}/context?budget_tokens=1000")).json
-        assert window["used_tokens"] <= 1_000 and window["messages"][0]["shortened"]
+async def test_a_delta_is_proposed_as_a_whole_message(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So the next release need not apply deltas."""
+    async with running(tmp_path) as (api, _):
+        version, kinds, propose = await begin(api), [], Replica.propose
 
-
-async def test_a_delta_costs_what_is_new(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has a short command, counts no cuts, walks no window, and leaves one row to store."""
-    async with running(tmp_path) as (api, replica):
-        await appended(api, "c", 100)
-        version = await begin(api, " ".join(map(str, range(5_000))))
-        version = (await grow(api, version, " and")).json["version"]
-        await replica.flusher.stored()
-        sizes, propose = [], Replica.propose
-
-        def measured(self: Replica, command: Any) -> Any:
-            sizes.append(len(encode_command(command)))
+        def noted(self: Replica, command: Any) -> Any:
+            kinds.append(type(command).__name__)
             return propose(self, command)
 
-        monkeypatch.setattr(Replica, "propose", measured)
-        monkeypatch.delattr(Window, "items")
-        monkeypatch.delattr("context_windows.preparation.costs.all_cuts")
-        for _ in range(20):
-            response = await grow(api, version, " so on")
-            assert response.status == 201
-            version = response.json["version"]
-        assert len(sizes) == 20 and max(sizes) < 500
-        changes = replica.machine.changes
-        assert len(changes.messages) <= 1 and len(changes.message_ids) <= 1
-        assert len(replica.machine.contexts["c"].window.recent) == 1
-        monkeypatch.undo()
+        monkeypatch.setattr(Replica, "propose", noted)
+        await grow(api, version, " on")
+        assert kinds == ["AppendMessages"]
 
 
 async def test_h4_a_repeated_delta_has_no_second_effect(tmp_path: Path) -> None:
@@ -231,39 +200,6 @@ async def test_h4_a_repeated_delta_has_no_second_effect(tmp_path: Path) -> None:
         last = await grow(api, second.json["version"], " way.", open=False)
         assert (await grow(api, second.json["version"], " way.", open=False)).json == last.json
         assert await said(api) == "It is on its way."
-
-
-async def test_a_node_that_keeps_no_forms_takes_deltas(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(deltas, "REVISIONS_BYTES_MAX", 0)
-    async with running(tmp_path) as (api, _):
-        await grow(api, (await grow(api, await begin(api), " on")).json["version"], " time")
-        assert await said(api) == "It is on time"
-
-
-@pytest.mark.parametrize("is_during_delta", [False, True])
-async def test_a_purge_drops_the_form_of_the_open_message(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_during_delta: bool
-) -> None:
-    forms: weakref.WeakSet[deltas.OpenRevision] = weakref.WeakSet()
-    with_bounds = Deltas._with_bounds
-
-    async def watched(self: Deltas, form: deltas.OpenRevision, *others: Any) -> Any:
-        forms.add(form)
-        if is_during_delta:
-            await api.call("DELETE", "/v1/contexts/c?purge=true")
-        return await with_bounds(self, form, *others)
-
-    monkeypatch.setattr(Deltas, "_with_bounds", watched)
-    async with running(tmp_path) as (api, _):
-        response = await grow(api, await begin(api), " secret")
-        assert response.status == (404 if is_during_delta else 201)
-        if not is_during_delta:
-            assert forms
-            await api.call("DELETE", f"{PATH}?purge=true")
-        gc.collect()
-        assert not forms
 
 
 async def test_a_delta_that_does_not_fit_is_refused_and_changes_nothing(tmp_path: Path) -> None:
@@ -290,28 +226,3 @@ async def test_a_delta_that_does_not_fit_is_refused_and_changes_nothing(tmp_path
         response = await grow(api, version, "!")
         assert response.status == 409 and "sealed" in response.json["message"]
         assert await said(api) == "It is on time"
-
-
-@pytest.mark.parametrize("format", ["parts", "openai", "gemini", "ai-sdk"])
-async def test_a_follower_gets_the_message_once_and_then_deltas(
-    tmp_path: Path, format: str
-) -> None:
-    async with running(tmp_path) as (api, _):
-        version = (await grow(api, await begin(api, "Long. " * 500), " It")).json["version"]
-        url = f"{api.server.url}{PATH}/stream?format={format}"
-        for last_id in ("0", "1"):  # A late follower, and one that comes back.
-            headers = {"Accept": "text/event-stream", "Last-Event-ID": last_id}
-            async with api.session.get(url, headers=headers) as response:
-                lines, chunks = Lines(), response.content.iter_any()
-                stream = (event async for chunk in chunks for event in lines.events(chunk))
-                (event, data), (after, _) = await anext(stream), await anext(stream)
-                assert (event, after) == ("message", "context")
-                message = msgspec.json.decode(data)
-                for text in (" is", " e", "\u0301"):
-                    version = (await grow(api, version, text)).json["version"]
-                    event, data = await anext(stream)
-                    assert event == "delta" and len(data) < 300
-                    apply_changes(message, deepcopy(msgspec.json.decode(data)["changes"]))
-                    whole = await api.get(f"{PATH}/messages/by-id/a?format={format}")
-                    assert message == whole.json
-                await stream.aclose()

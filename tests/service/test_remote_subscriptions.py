@@ -13,6 +13,7 @@ import pytest
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.streams import streams
 from context_node.service.streams.streams import RemoteSubscription
+from context_node.state.api.answers import Piece, Renewal
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
@@ -103,13 +104,43 @@ def test_h4_deltas_pass_through_other_nodes_and_survive_their_leader(tmp_path: P
         delta = Delta("a", version, [NewText(["content"], " on")])
         result = await empty.service.deltas.append_delta("c", delta)
         (frame,) = await take_frames(remote, 1)
-        assert b'{"path":["messages",0,"content"],"text":" on"}' in frame.data
+        assert b'"It is on"' in frame.data
         remote.close()
         await (await cluster.leader(shard_for("c", SHARDS))).kill()
         assert await until(lambda: empty.service.deltas.append_delta("c", delta)) == result
         last = Delta("a", result.version, [NewText(["content"], " time")], open=False)
         await until(lambda: empty.service.deltas.append_delta("c", last))
         assert b'"It is on time"' in (await empty.service.reads.tail("c", 0, 1)).messages[0]
+        await cluster.stop()
+
+    run(check())
+
+
+def test_live_text_reaches_every_node_also_under_a_new_leader(tmp_path: Path) -> None:
+    async def check() -> None:
+        cluster, empty = await with_an_empty_node(tmp_path)
+        marks = {"unfinished": True, "lease": "w"}
+        draft = message("It", "assistant", id="a", open=True, metadata=marks)
+        await empty.service.appends.append("c", Append([draft], create=True))
+        leader = await cluster.leader(shard_for("c", SHARDS))
+        others = [node for node in cluster.nodes[:3] if node is not leader]
+        followers = [await node.service.streams.subscribe("c", 0) for node in others]
+        waiting = Renewal(wait_s=6, draft_seq=1)
+        assert (await empty.service.leases.renew_lease("c", "w", waiting)).followed
+        remote = await empty.service.streams.subscribe("c", 0)
+        for each in *followers, remote:
+            await take_frames(each, 2)
+
+        await empty.service.live_text.show_piece("c", Piece(1, 2, " is"), 1_000, True)
+        for each in *followers, remote:
+            assert b'"text":" is"' in (await take_frames(each, 1))[0].data
+        remote.close()
+        await leader.kill()
+        await until(lambda: empty.service.leases.renew_lease("c", "w", Renewal()))
+        await empty.service.live_text.show_piece("c", Piece(1, 2, " is on"), 1_000, True)
+        for each in followers:
+            assert b'"text":" on"' in (await take_frames(each, 1))[0].data
+            each.close()
         await cluster.stop()
 
     run(check())

@@ -59,6 +59,11 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
             {"id": "open", "base_version": 1, "changes": [{"path": ["content"], "text": "!"}]},
         )
     ],
+    "acquireLease": [(CHAT + "/leases/turn:worker", {})],
+    "renewLease": [(CHAT + "/leases/worker", {})],
+    "releaseLease": [(CHAT + "/leases/worker", None)],
+    "sendLiveText": [(CHAT + "/live", None)],
+    "stopAnswers": [(CHAT + "/stop", {})],
     "getMessages": [(CHAT + "/messages", None)],
     "getMessageById": [(CHAT + "/messages/by-id/open", None)],
     "getTail": [(CHAT + "/tail", None)],

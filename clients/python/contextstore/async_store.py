@@ -21,7 +21,8 @@ from contextstore.core.contexts import (
     key_info,
     warn_if_shadowed,
 )
-from contextstore.core.errors import Unavailable
+from contextstore.core.endings import Ending
+from contextstore.core.errors import Stopped
 from contextstore.core.exchange import (
     Lost,
     Probe,
@@ -31,6 +32,8 @@ from contextstore.core.exchange import (
     Send,
     Spawn,
     Steps,
+    Upload,
+    Wait,
 )
 from contextstore.core.following import Follower
 from contextstore.core.keywords import checked_methods
@@ -482,6 +485,13 @@ class AsyncStore:
                 step = steps.send(outcome)
                 if isinstance(step, Send | Probe):
                     outcome = await self._send(step)
+                elif isinstance(step, Wait):
+                    await self._background.wait(step)
+                    outcome = None
+                elif isinstance(step, Upload):
+                    outcome = await self._send(
+                        Send("POST", step.url, step.headers, self._body(step))
+                    )
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -491,6 +501,12 @@ class AsyncStore:
         except StopIteration as end:
             result: T = end.value
             return result
+        finally:
+            steps.close()  # After a cancellation, this runs their `finally` blocks.
+
+    async def _body(self, step: Upload) -> AsyncIterator[bytes]:
+        while chunk := await self._run(step.next_chunk()):
+            yield chunk
 
     async def _send(self, step: Send | Probe) -> Response | Lost:
         try:
@@ -523,7 +539,6 @@ class AsyncContext:
             id,
             settings,
             common.windows,
-            common.saved,
         )
 
     async def append(
@@ -766,7 +781,7 @@ class AsyncContext:
         self,
         question: Any,
         *,
-        answer_s: float = 120.0,
+        answer_s: float = 600.0,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
         recall: bool | None = None,
@@ -778,8 +793,8 @@ class AsyncContext:
             question: One message with an `id`. The id stays the same when the question is sent
                 again, for instance by a browser that got no response. With `regenerate`, the seq or
                 id of the stored question is enough, or that of its answer.
-            answer_s: Seconds that a worker may need from one message to the next. If it sends
-                nothing for that time, up to twice as long, this one takes over.
+            answer_s: Seconds that this worker may need from one write to the next. After that it
+                gives up the turn. A worker that dies loses it within 15 seconds.
             replaces: The seq or id of the question that this one edits. It needs a new id.
             regenerate: Asks for a further answer to a stored question. It is an id for that answer,
                 which stays the same when the request is sent again.
@@ -790,7 +805,16 @@ class AsyncContext:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
+        calls = TurnCalls(
+            self._calls,
+            question,
+            answer_s,
+            replaces,
+            regenerate,
+            recall,
+            new_signal=self._store._background.new_signal,
+            timeout_s=self._store._shared.timeout[1],
+        )
         turn = AsyncTurn(self._store, calls)
         try:
             await self._store._run(turn._calls.begin())
@@ -798,6 +822,15 @@ class AsyncContext:
             await turn.__aexit__(type(error), error, None)
             raise
         return turn
+
+    async def stop(self) -> int:
+        """Stop the answers that any worker is writing, as for a stop button (`POST
+        /contexts/{id}/stop`). Their text so far stays. Returns their number.
+
+        Raises:
+            NotFound: The context has not begun.
+        """
+        return await self._store._run(self._calls.stop())
 
     async def history(
         self,
@@ -925,8 +958,8 @@ class AsyncContext:
                 print(message["seq"], message["parts"])
 
         A message that has grown comes again, with its old `seq` and the next `revision`, also
-        after later messages. Lost connections are opened again. The stream ends only if the context
-        is purged.
+        after later messages. Text that is not saved yet has `live` and the old revision. Lost
+        connections are opened again. The stream ends only if the context is purged.
 
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
@@ -1217,7 +1250,8 @@ class AsyncTurn:
             while turn.answer is None:
                 await turn.append(await ask_the_model(await chat.window("openai")))
 
-    If the block fails or is cancelled, another try of the question can go on at once.
+    If the block fails or is cancelled, the answer ends as `failed` or `stopped`, and another try of
+    the question can go on at once.
     """
 
     def __init__(self, store: AsyncStore, calls: TurnCalls) -> None:
@@ -1231,13 +1265,21 @@ class AsyncTurn:
         return self._calls.answer
 
     @property
+    def ending(self) -> Ending | None:
+        """How the answer has ended: `completed`, `stopped`, `length`, `failed` or `abandoned`. None
+        until then. The stored answer has the same in its metadata."""
+        return self._calls.ending
+
+    @property
     def messages(self) -> list[dict[str, Any]]:
         """The stored messages that follow the question in this turn."""
         return self._calls.messages
 
-    async def write(self, text: str | None, *, window: Window | None = None) -> None:
-        """Save the next piece of the text that the model is streaming. Others can follow it, and it
-        stays if the turn is interrupted.
+    async def write(
+        self, text: str | None, *, window: Window | None = None, finish_reason: object = None
+    ) -> None:
+        """Add the next piece of the text that the model is streaming. Others can follow it, and it
+        stays if the turn is interrupted. This never waits for the store.
 
             async for chunk in stream:
                 await turn.write(chunk.choices[0].delta.content)
@@ -1246,13 +1288,15 @@ class AsyncTurn:
         the text becomes the answer when the `with` block ends.
 
         Args:
-            text: The new text. It is saved about ten times a second.
+            text: The new text. It is saved in the background, about every two seconds.
             window: The window that the model is answering.
+            finish_reason: The provider's, such as `length`, if this chunk has one.
 
         Raises:
-            Conflict: The answer was ended, for instance by a switch of the branch.
+            Stopped: The answer was stopped before this text. The `with` block catches it.
+            ContextStoreError: An earlier save was refused, or the answer was erased.
         """
-        await self._store._run(self._calls.write(text or "", window))
+        await self._store._run(self._calls.write(text or "", window, finish_reason))
 
     async def append(self, *messages: Any, window: Window | None = None) -> None:
         """Append what the model answered, or results of tools. The arguments are those of
@@ -1260,6 +1304,7 @@ class AsyncTurn:
 
         Raises:
             TurnTaken: Another worker has continued the turn.
+            Stopped: As in `write`.
             Conflict: An earlier try has appended this step, and it was erased. Use `regenerate`.
         """
         await self._store._run(self._calls.append(messages, window))
@@ -1308,20 +1353,24 @@ class AsyncTurn:
 
     async def leave(self) -> None:
         """Let another worker answer, if there is no answer yet. The text from `write` stays in the
-        history, with the metadata `incomplete`."""
+        history, with the ending `stopped`."""
+        await self._leave(None)
+
+    async def _leave(self, error: object) -> None:
         with anyio.CancelScope(shield=True):  # Starlette cancels every await after a disconnect.
-            await self._store._run(self._calls.leave())
+            await self._store._run(self._calls.leave(error))
 
     async def __aenter__(self) -> "AsyncTurn":
         return self
 
-    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> bool | None:
         try:
             if error is None:
                 await self._store._run(self._calls.finish())
         except BaseException as failure:
             error = failure
-            raise
+            if not isinstance(failure, Stopped):
+                raise
         finally:
-            if not isinstance(error, Unavailable):  # Otherwise this would only wait again.
-                await self.leave()
+            await self._leave(error)
+        return isinstance(error, Stopped)

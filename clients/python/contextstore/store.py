@@ -19,7 +19,8 @@ from contextstore.core.contexts import (
     key_info,
     warn_if_shadowed,
 )
-from contextstore.core.errors import Unavailable
+from contextstore.core.endings import Ending
+from contextstore.core.errors import Stopped
 from contextstore.core.exchange import (
     Lost,
     Probe,
@@ -29,6 +30,8 @@ from contextstore.core.exchange import (
     Send,
     Spawn,
     Steps,
+    Upload,
+    Wait,
 )
 from contextstore.core.following import Follower
 from contextstore.core.keywords import checked_methods
@@ -476,6 +479,11 @@ class Store:
                 step = steps.send(outcome)
                 if isinstance(step, Send | Probe):
                     outcome = self._send(step)
+                elif isinstance(step, Wait):
+                    self._background.wait(step)
+                    outcome = None
+                elif isinstance(step, Upload):
+                    outcome = self._send(Send("POST", step.url, step.headers, self._body(step)))
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -485,6 +493,12 @@ class Store:
         except StopIteration as end:
             result: T = end.value
             return result
+        finally:
+            steps.close()  # After a cancellation, this runs their `finally` blocks.
+
+    def _body(self, step: Upload) -> Iterator[bytes]:
+        while chunk := self._run(step.next_chunk()):
+            yield chunk
 
     def _send(self, step: Send | Probe) -> Response | Lost:
         try:
@@ -517,7 +531,6 @@ class Context:
             id,
             settings,
             common.windows,
-            common.saved,
         )
 
     def append(
@@ -760,7 +773,7 @@ class Context:
         self,
         question: Any,
         *,
-        answer_s: float = 120.0,
+        answer_s: float = 600.0,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
         recall: bool | None = None,
@@ -772,8 +785,8 @@ class Context:
             question: One message with an `id`. The id stays the same when the question is sent
                 again, for instance by a browser that got no response. With `regenerate`, the seq or
                 id of the stored question is enough, or that of its answer.
-            answer_s: Seconds that a worker may need from one message to the next. If it sends
-                nothing for that time, up to twice as long, this one takes over.
+            answer_s: Seconds that this worker may need from one write to the next. After that it
+                gives up the turn. A worker that dies loses it within 15 seconds.
             replaces: The seq or id of the question that this one edits. It needs a new id.
             regenerate: Asks for a further answer to a stored question. It is an id for that answer,
                 which stays the same when the request is sent again.
@@ -784,7 +797,16 @@ class Context:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
+        calls = TurnCalls(
+            self._calls,
+            question,
+            answer_s,
+            replaces,
+            regenerate,
+            recall,
+            new_signal=self._store._background.new_signal,
+            timeout_s=self._store._shared.timeout[1],
+        )
         turn = Turn(self._store, calls)
         try:
             self._store._run(turn._calls.begin())
@@ -792,6 +814,15 @@ class Context:
             turn.__exit__(type(error), error, None)
             raise
         return turn
+
+    def stop(self) -> int:
+        """Stop the answers that any worker is writing, as for a stop button (`POST
+        /contexts/{id}/stop`). Their text so far stays. Returns their number.
+
+        Raises:
+            NotFound: The context has not begun.
+        """
+        return self._store._run(self._calls.stop())
 
     def history(
         self,
@@ -916,8 +947,8 @@ class Context:
                 print(message["seq"], message["parts"])
 
         A message that has grown comes again, with its old `seq` and the next `revision`, also
-        after later messages. Lost connections are opened again. The stream ends only if the context
-        is purged.
+        after later messages. Text that is not saved yet has `live` and the old revision. Lost
+        connections are opened again. The stream ends only if the context is purged.
 
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
@@ -1207,7 +1238,8 @@ class Turn:
             while turn.answer is None:
                 turn.append(ask_the_model(chat.window("openai")))
 
-    If the block fails or is cancelled, another try of the question can go on at once.
+    If the block fails or is cancelled, the answer ends as `failed` or `stopped`, and another try of
+    the question can go on at once.
     """
 
     def __init__(self, store: Store, calls: TurnCalls) -> None:
@@ -1221,13 +1253,21 @@ class Turn:
         return self._calls.answer
 
     @property
+    def ending(self) -> Ending | None:
+        """How the answer has ended: `completed`, `stopped`, `length`, `failed` or `abandoned`. None
+        until then. The stored answer has the same in its metadata."""
+        return self._calls.ending
+
+    @property
     def messages(self) -> list[dict[str, Any]]:
         """The stored messages that follow the question in this turn."""
         return self._calls.messages
 
-    def write(self, text: str | None, *, window: Window | None = None) -> None:
-        """Save the next piece of the text that the model is streaming. Others can follow it, and it
-        stays if the turn is interrupted.
+    def write(
+        self, text: str | None, *, window: Window | None = None, finish_reason: object = None
+    ) -> None:
+        """Add the next piece of the text that the model is streaming. Others can follow it, and it
+        stays if the turn is interrupted. This never waits for the store.
 
             for chunk in stream:
                 turn.write(chunk.choices[0].delta.content)
@@ -1236,13 +1276,15 @@ class Turn:
         the text becomes the answer when the `with` block ends.
 
         Args:
-            text: The new text. It is saved about ten times a second.
+            text: The new text. It is saved in the background, about every two seconds.
             window: The window that the model is answering.
+            finish_reason: The provider's, such as `length`, if this chunk has one.
 
         Raises:
-            Conflict: The answer was ended, for instance by a switch of the branch.
+            Stopped: The answer was stopped before this text. The `with` block catches it.
+            ContextStoreError: An earlier save was refused, or the answer was erased.
         """
-        self._store._run(self._calls.write(text or "", window))
+        self._store._run(self._calls.write(text or "", window, finish_reason))
 
     def append(self, *messages: Any, window: Window | None = None) -> None:
         """Append what the model answered, or results of tools. The arguments are those of
@@ -1250,6 +1292,7 @@ class Turn:
 
         Raises:
             TurnTaken: Another worker has continued the turn.
+            Stopped: As in `write`.
             Conflict: An earlier try has appended this step, and it was erased. Use `regenerate`.
         """
         self._store._run(self._calls.append(messages, window))
@@ -1298,19 +1341,23 @@ class Turn:
 
     def leave(self) -> None:
         """Let another worker answer, if there is no answer yet. The text from `write` stays in the
-        history, with the metadata `incomplete`."""
-        self._store._run(self._calls.leave())
+        history, with the ending `stopped`."""
+        self._leave(None)
+
+    def _leave(self, error: object) -> None:
+        self._store._run(self._calls.leave(error))
 
     def __enter__(self) -> "Turn":
         return self
 
-    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+    def __exit__(self, kind: object, error: object, traceback: object) -> bool | None:
         try:
             if error is None:
                 self._store._run(self._calls.finish())
         except BaseException as failure:
             error = failure
-            raise
+            if not isinstance(failure, Stopped):
+                raise
         finally:
-            if not isinstance(error, Unavailable):  # Otherwise this would only wait again.
-                self.leave()
+            self._leave(error)
+        return isinstance(error, Stopped)

@@ -33,6 +33,13 @@ export interface components {
             recall?: components["schemas"]["RecallResponse"];
             window?: components["schemas"]["WindowResponse"] | components["schemas"]["FormattedWindow"];
             window_error?: components["schemas"]["Problem"];
+            /**
+             * @description The status of the lease in `Context-Lease`. It is missing if only the append succeeded.
+             * @enum {string}
+             */
+            lease?: "held" | "lost" | "stopped";
+            /** @description With `Prefer: return=representation`: the stored messages of all branches, from the first appended one on. It is missing if they have files or cannot be read now. */
+            page?: components["schemas"]["MessagesResponse"];
         };
         /**
          * RecallResponse
@@ -325,6 +332,62 @@ export interface components {
             details: Record<string, unknown>;
         };
         /**
+         * MessagesResponse
+         * @description A page of messages. `last_seq` is the newest seq of the context. `previous` is the
+         *         `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
+         *         ones; null if there are none. `head_seq` is the last message of the active branch.
+         */
+        MessagesResponse: {
+            messages: components["schemas"]["Message"][];
+            last_seq: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            previous: number | null;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            next: number | null;
+            head_seq: number;
+            /** @description By seq, for the messages of the page that have alternatives: the seqs of all messages with the same parent, oldest first. */
+            siblings: {
+                [key: string]: number[];
+            };
+        };
+        /**
+         * Message
+         * @description A stored message.
+         */
+        Message: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            role: string;
+            /** @description Objects with a string `type`, stored unchanged. */
+            parts: components["schemas"]["Part"][];
+            metadata: Record<string, unknown>;
+            token_count: number;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            inserted_at: string;
+            /** @description Version of the window. */
+            window_version?: number;
+            /** @description Number of its first parts that answer a window which has changed since. */
+            overtaken?: number;
+            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
+            parent?: number;
+            /** @description How an SDK wrote the message, where the parts do not tell it. */
+            source?: Record<string, unknown>;
+            /** @description How often an append replaced the message, if it did. */
+            revision?: number;
+            id?: string;
+            pinned?: boolean;
+            usage?: components["schemas"]["MessageUsage"];
+            /** @description The message was erased, and has no content. */
+            erased?: boolean;
+            /** @description The message is hidden from the model, or cleared. */
+            hidden?: boolean;
+            /** @description Only in streams: the message has text that is not saved yet. */
+            live?: boolean;
+        };
+        /**
          * AuditResponse
          * @description A page of events, the newest first. `next_cursor` is null on the last page.
          */
@@ -545,39 +608,16 @@ export interface components {
             advice?: string;
         };
         /**
-         * Message
-         * @description A stored message.
+         * LeaseResponse
+         * @description The state of a lease.
          */
-        Message: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            seq: number;
-            role: string;
-            /** @description Objects with a string `type`, stored unchanged. */
-            parts: components["schemas"]["Part"][];
-            metadata: Record<string, unknown>;
-            token_count: number;
-            /**
-             * Format: date-time
-             * @description RFC 3339, UTC, with milliseconds.
-             */
-            inserted_at: string;
-            /** @description Version of the window. */
-            window_version?: number;
-            /** @description Number of its first parts that answer a window which has changed since. */
-            overtaken?: number;
-            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
-            parent?: number;
-            /** @description How an SDK wrote the message, where the parts do not tell it. */
-            source?: Record<string, unknown>;
-            /** @description How often an append replaced the message, if it did. */
-            revision?: number;
-            id?: string;
-            pinned?: boolean;
-            usage?: components["schemas"]["MessageUsage"];
-            /** @description The message was erased, and has no content. */
-            erased?: boolean;
-            /** @description The message is hidden from the model, or cleared. */
-            hidden?: boolean;
+        LeaseResponse: {
+            /** @enum {string} */
+            status: "held" | "lost" | "stopped";
+            /** @default false */
+            followed: boolean;
+            /** @default 0 */
+            draft_seq: number;
         };
         /**
          * MessageMetadataResponse
@@ -587,25 +627,6 @@ export interface components {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number;
             metadata: Record<string, unknown>;
-        };
-        /**
-         * MessagesResponse
-         * @description A page of messages. `last_seq` is the newest seq of the context. `previous` is the
-         *         `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
-         *         ones; null if there are none. `head_seq` is the last message of the active branch.
-         */
-        MessagesResponse: {
-            messages: components["schemas"]["Message"][];
-            last_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            previous: number | null;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            next: number | null;
-            head_seq: number;
-            /** @description By seq, for the messages of the page that have alternatives: the seqs of all messages with the same parent, oldest first. */
-            siblings: {
-                [key: string]: number[];
-            };
         };
         /**
          * Profile
@@ -773,6 +794,13 @@ export interface components {
             shards: number[];
         };
         /**
+         * StopResponse
+         * @description The number of answers that were in progress.
+         */
+        StopResponse: {
+            stopped: number;
+        };
+        /**
          * TicketResponse
          * @description A short-lived ticket for one stream, for clients that cannot set headers. Send it as
          *         `?ticket=`.
@@ -839,6 +867,8 @@ export type FormattedWindow = components['schemas']['FormattedWindow'];
 export type Omission = components['schemas']['Omission'];
 export type WaitingCall = components['schemas']['WaitingCall'];
 export type Problem = components['schemas']['Problem'];
+export type MessagesResponse = components['schemas']['MessagesResponse'];
+export type Message = components['schemas']['Message'];
 export type AuditResponse = components['schemas']['AuditResponse'];
 export type AuditEventResponse = components['schemas']['AuditEventResponse'];
 export type ContextResponse = components['schemas']['ContextResponse'];
@@ -849,9 +879,8 @@ export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];
-export type Message = components['schemas']['Message'];
+export type LeaseResponse = components['schemas']['LeaseResponse'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
-export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type Profile = components['schemas']['Profile'];
 export type ProfileEntry = components['schemas']['ProfileEntry'];
 export type Source = components['schemas']['Source'];
@@ -864,6 +893,7 @@ export type SearchResponse = components['schemas']['SearchResponse'];
 export type SearchResult = components['schemas']['SearchResult'];
 export type ShardMap = components['schemas']['ShardMap'];
 export type MappedNode = components['schemas']['MappedNode'];
+export type StopResponse = components['schemas']['StopResponse'];
 export type TicketResponse = components['schemas']['TicketResponse'];
 export type UsageResponse = components['schemas']['UsageResponse'];
 export type UsageRow = components['schemas']['UsageRow'];

@@ -32,7 +32,9 @@ export function fetchTrusting(ca: string): typeof fetch {
           request.destroy(error); // a status that HTTP does not have
         }
       });
-      request.on("error", (error: Error) => reject(signal?.reason ?? error)).end(body);
+      request.on("error", (error: Error) => reject(signal?.reason ?? error));
+      if (body instanceof ReadableStream) stream.Readable.fromWeb(body).pipe(request);
+      else request.end(body);
     });
   };
 }

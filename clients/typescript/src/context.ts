@@ -8,18 +8,12 @@ import type {
   MessageMetadataResponse,
   MessagesResponse,
   PolicyPreviewResponse,
+  StopResponse,
   TicketResponse,
   VersionResponse,
   WindowResponse,
 } from "./api.js";
-import { findChanges, type Saved, snapshot } from "./deltas.js";
-import {
-  Conflict,
-  type ContextStoreError,
-  NotFound,
-  Unavailable,
-  WindowNotRead,
-} from "./errors.js";
+import { Conflict, type ContextStoreError, NotFound, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, FOLLOW_OPTIONS, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
@@ -166,7 +160,8 @@ export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"
  * window. Writes to a deleted context throw `Deleted`.
  */
 export class Context {
-  private readonly path: string;
+  /** @internal */
+  readonly path: string;
   private settings: Record<string, unknown>;
   private hash: string | undefined;
   /** Whether a model may be working on a window of this object. */
@@ -194,8 +189,7 @@ export class Context {
    *     await chat.append({ id: "m-7", role: "user", content: "And the bill?" });
    *
    * @param messages - As an SDK has them: one of its objects, a list, or a whole response. A
-   *   message with an `id` is never appended twice. If one with `open: true` comes again with more
-   *   text, only that text is sent.
+   *   message with an `id` is never appended twice.
    * @returns The `seq` of the last message, and the new `version`.
    * @throws `Conflict` if a condition fails, or an id or the key was used for other content.
    * @throws `NotFound` if the messages are an answer, and their context was purged.
@@ -225,6 +219,15 @@ export class Context {
   ): Promise<Window<F> & { appended: AppendResponse }> {
     refuseMessageAsOptions(options);
     checkOptions(options, [...APPEND_OPTIONS, ...READ_OPTIONS]);
+    return this.postStep(format, messages, options);
+  }
+
+  /** @internal As `step`, with the options of `post`. */
+  async postStep<F extends Format>(
+    format: F,
+    messages: object,
+    options: StepOptions,
+  ): Promise<Window<F> & { appended: AppendResponse }> {
     const { model, modelFamily, budget, explain, segments, cacheMarks, ...others } = options;
     const wanted = { model, modelFamily, budget, explain, segments, cacheMarks };
     const { fields, key, held } = this.prepareRead(format, wanted);
@@ -238,18 +241,16 @@ export class Context {
     return { ...window, appended };
   }
 
-  /** Append. `asked` has the options of a window that the response shall have. */
-  private async post(
+  /** @internal Append. `asked` has the options of a window that the response shall have. */
+  async post(
     messages: object,
-    options: AppendOptions,
+    options: AppendOptions & Pick<RequestOptions, "headers">,
     asked?: object,
   ): Promise<AppendResponse> {
     const found = extractMessages(messages);
     const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount } = options;
     const { parent, replaces, recall, create } = options;
     const [first] = tokenCount === undefined ? found : [{ ...found[0], token_count: tokenCount }];
-    const saved = this.shared.saved.take(this.id, first);
-    const next = found.length === 1 && (saved || first?.open) ? snapshot(first) : undefined;
     // An answer must not bring back a context that was purged while the model wrote it.
     const mayCreate = create ?? !window;
     const isInDoubt = mayCreate && !create && (this.hasRead || "usage" in found.at(-1)!);
@@ -261,7 +262,7 @@ export class Context {
         recall,
       },
       body: {
-        ...(found.length > 1 ? { messages: found } : { message: next?.form ?? first }),
+        ...(found.length > 1 ? { messages: found } : { message: first }),
         window_version: window?.version,
         if_version: ifVersion,
         if_seq: ifSeq,
@@ -270,40 +271,9 @@ export class Context {
         replaces,
       },
       key,
+      headers: options.headers,
     };
-    const isPlain =
-      (options.key ?? ifVersion ?? ifSeq ?? asked) === undefined && saved?.format === format;
-    const grown = isPlain && saved && next && (await this.sendDelta(saved, next.form, window));
-    const result: AppendResponse =
-      grown || read(await this.postWithSettings("/messages", request, asked !== undefined));
-    if (next?.form.open)
-      this.shared.saved.put(this.id, { ...next, format, version: result.version });
-    return result;
-  }
-
-  /** Save a message by its new text. Undefined if it must be appended whole. */
-  private async sendDelta(
-    saved: Saved,
-    form: any,
-    window: AppendOptions["window"],
-  ): Promise<AppendResponse | undefined> {
-    const changes = findChanges(saved.form, form);
-    if (!changes) return;
-    const { id, open } = form;
-    const body = {
-      id,
-      base_version: saved.version,
-      changes,
-      open: open ?? false,
-      window_version: window?.version,
-    };
-    try {
-      return read(await this.send("POST", "/deltas", { body }));
-    } catch (error) {
-      // The whole message needs no base, or gets the right error.
-      if (error instanceof Unavailable) throw error;
-      return undefined;
-    }
+    return read(await this.postWithSettings("/messages", request, asked !== undefined));
   }
 
   /**
@@ -411,8 +381,8 @@ export class Context {
    *
    * @param question - One message with an `id`. The id stays the same when the question is sent
    *   again, for instance by a browser that got no response.
-   * @param options - `answerMs` (120,000) is the time that a worker may need from one message to
-   *   the next. If it sends nothing for that time, up to twice as long, this one takes over.
+   * @param options - `answerMs` (600,000) is the time that this worker may need from one write to
+   *   the next. After that it gives up the turn. A worker that dies loses it within 15 seconds.
    *   `replaces` is the seq or id of the question that this one edits. `regenerate` asks for a
    *   further answer to a stored question: an id for it, the same when the request is sent again.
    * @throws `TypeError` if the question has no id, or `answerMs` is not positive.
@@ -420,8 +390,18 @@ export class Context {
    */
   turn(question: object, options: TurnOptions = {}): Promise<Turn> {
     checkOptions(options, ["answerMs", "replaces", "regenerate", "recall"]);
-    const { answerMs = 120_000 } = options;
-    return new Turn(this, this.shared.exchange.runtime.sleep, answerMs).begin(question, options);
+    return new Turn(this, options.answerMs ?? 600_000).begin(question, options);
+  }
+
+  /**
+   * Stop the answers that any worker is writing, as for a stop button (`POST /contexts/{id}/stop`).
+   * Their text so far stays.
+   *
+   * @returns Their number.
+   * @throws `NotFound` if the context has not begun.
+   */
+  async stop(): Promise<number> {
+    return read<StopResponse>(await this.send("POST", "/stop")).stopped;
   }
 
   /**
@@ -516,7 +496,9 @@ export class Context {
    *     for await (const message of chat.follow({ afterSeq: page.head_seq })) console.log(message);
    *
    * A message that has grown comes again, with its old `seq` and the next `revision`, also after
-   * later messages. Lost connections are opened again. The stream ends by `signal`, or if the
+   * later messages. Text that is not saved yet has `live` and the old revision.
+   *
+   * Lost connections are opened again. The stream ends by `signal`, or if the
    * context is purged.
    */
   async *follow<F extends Format = "parts">(
@@ -733,7 +715,6 @@ export class Context {
   async eraseMessage(message: number | string): Promise<ErasedResponse> {
     const response = await this.send("DELETE", messagePath(message));
     this.shared.windows.forget(this.id);
-    this.shared.saved.forget(this.id);
     const { prefix } = this.shared;
     const erased: ErasedResponse = read(response);
     const forks = erased.forks.filter((id) => id.startsWith(prefix));
@@ -759,7 +740,6 @@ export class Context {
     }
     this.hasRead = false;
     this.shared.windows.forget(this.id);
-    this.shared.saved.forget(this.id);
   }
 
   /** The window with its messages as they are stored. `explain` is as in `window`. */
@@ -793,13 +773,14 @@ export class Context {
   private request(
     method: string,
     path: string,
-    { query = {}, body, key }: RequestOptions,
+    { query = {}, body, key, headers }: RequestOptions,
   ): Request {
     return {
       method,
       path: this.path + path + buildQuery(query),
       body: body && encode(body),
       key,
+      headers,
     };
   }
 

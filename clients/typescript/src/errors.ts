@@ -65,6 +65,11 @@ export class TurnTaken extends Conflict {
   override name = "TurnTaken";
 }
 
+/** Somebody has stopped the answer of this turn. Its text so far is stored. */
+export class Stopped extends Conflict {
+  override name = "Stopped";
+}
+
 /**
  * No node could serve the request within `retryMs`. A write may have succeeded nevertheless. Repeat
  * it with the same `key`, and it takes effect only once.

@@ -34,6 +34,7 @@ export interface RequestOptions {
   query?: Record<string, string | number | boolean | undefined>;
   body?: object;
   key?: string;
+  headers?: Record<string, string>;
 }
 
 /** A successful response. */
@@ -150,6 +151,19 @@ export class Exchange {
       const busyMs = received ? retryAfterMs(received.response) : 0;
       await this.runtime.sleep(retries.after(node ? undefined : given, error, busyMs));
     }
+  }
+
+  /** Send lines of JSON as they come, in one request without retries. */
+  async upload(path: string, body: ReadableStream<Uint8Array>): Promise<void> {
+    const url = (this.leaderUrl(path) ?? this.urls[this.current]) + path;
+    const headers = { ...this.headers, "Content-Type": "application/x-ndjson" };
+    const init = { method: "POST", headers, body, duplex: "half", cache: "no-store" } as const;
+    await (await this.runtime.fetch(url, { ...init, redirect: "manual" })).text();
+  }
+
+  /** The URL of the node that leads the context in `path`, if the map has it. */
+  leaderUrl(path: string): string | undefined {
+    return this.map.leader(contextInPath(path))?.url;
   }
 
   private async fetch(

@@ -39,6 +39,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   onErased?: (seq: number) => void;
   /** Gets all that is hidden when the stream is live, and after each change. */
   onHidden?: (hiding: Hiding) => void;
+  /** @internal Gets the name of each event, and a function that decodes its data. */
+  onEvent?: (event: string, data: () => any) => void;
 }
 
 export const FOLLOW_OPTIONS = [
@@ -51,6 +53,7 @@ export const FOLLOW_OPTIONS = [
   "onMetadata",
   "onErased",
   "onHidden",
+  "onEvent",
 ] as const;
 
 /**
@@ -75,7 +78,8 @@ export async function* follow<F extends Format>(
   let reported = "";
   const { runtime, headers, timeoutMs, urls } = exchange;
   const retries = new RetryBudget(exchange);
-  while (!signal?.aborted) {
+  // The leader has live text first. If that connection fails, any node will do.
+  for (let leader = exchange.leaderUrl(path); !signal?.aborted; leader = undefined) {
     const node = exchange.current;
     const connection = new AbortController();
     const close = () => connection.abort(new Error("timeout"));
@@ -96,12 +100,13 @@ export async function* follow<F extends Format>(
       if (ticket) query.set("ticket", await ticket());
       const response = await within(
         timeoutMs,
-        runtime.fetch(`${urls[node]}${path}/stream?${query}`, {
+        runtime.fetch(`${leader ?? urls[node]}${path}/stream?${query}`, {
           headers: { ...headers, Accept: "text/event-stream" },
           signal: connection.signal,
           cache: "no-store",
         }),
       );
+      if (!response.ok && leader) continue;
       if (!response.ok) {
         const error = responseError(response, await within(timeoutMs, response.text()));
         // A stream waits for a new context. So this one was purged, and maybe another one has its
@@ -118,12 +123,15 @@ export async function* follow<F extends Format>(
         if (done) throw new Error("the stream ended");
         retries.renew();
         for (const [event, text] of events.in(value)) {
+          options.onEvent?.(event, () => JSON.parse(text));
           if (event === "message" || event === "delta") {
             const data = JSON.parse(text);
             newest = event === "delta" ? data.changes.reduce(changed, newest) : data;
             const { seq, revision = 0 } = data;
             const known = revisions.get(seq) ?? (seq <= sealedSeq ? revision : 0);
-            if (seq <= cursor && revision <= known) continue;
+            // Live text is not saved yet, so it comes without a new revision.
+            const isLive = newest.live && data.changes?.length !== 0;
+            if (seq <= cursor && revision <= known && !isLive) continue;
             cursor = Math.max(cursor, seq);
             if (revision) revisions.set(seq, revision);
             if (revisions.size > REVISIONS_MAX) revisions.delete(revisions.keys().next().value!);
@@ -164,7 +172,7 @@ export async function* follow<F extends Format>(
       signal?.removeEventListener("abort", close);
       close();
     }
-    if (failure && !signal?.aborted) {
+    if (failure && !leader && !signal?.aborted) {
       await runtime.sleep(retries.after(node, failure, busyMs), signal);
     }
   }

@@ -31,6 +31,7 @@ export type {
   StepOptions,
 } from "./context.js";
 export type { Change, Delta } from "./deltas.js";
+export type { Ending } from "./endings.js";
 export * from "./errors.js";
 export type { Hiding } from "./following.js";
 export * from "./history-tools.js";

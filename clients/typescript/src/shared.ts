@@ -2,12 +2,9 @@
 
 import type { ContextResponse } from "./api.js";
 import type { WindowCache } from "./cache.js";
-import { SavedForms } from "./deltas.js";
 import type { Exchange } from "./exchange.js";
 
 export class Shared {
-  readonly saved = new SavedForms();
-
   constructor(
     readonly exchange: Exchange,
     readonly windows: WindowCache,

@@ -4,17 +4,21 @@
  * The messages of a turn have the question's id in their metadata, as other questions may come in
  * between. A regenerated answer is a turn of its own, with a name that the app gives it.
  *
- * A worker that answers a question claims it with an idempotency key, which only one worker can
- * use. Time is cut into slots of `answerMs`, counted from the turn's newest message on. To take a
- * turn over, a worker claims two slots in a row. So no other worker has begun to answer for at
- * least one whole slot. A worker that leaves uses a second key for each claim, and that slot can be
- * claimed again.
+ * The worker that answers holds the turn's lease, and the others wait for its answer. Each step has
+ * an idempotency key, so it is stored once even if two workers believe that they have the lease.
+ *
+ * A draft is no step of the turn. The next append takes its place, and after a failure the next
+ * worker answers on a new branch.
  */
 
-import type { Message, MessagesResponse, Part } from "./api.js";
-import { Conflict, TurnTaken, WindowNotRead } from "./errors.js";
-import { newKey, read, type Received, type RequestOptions, toHex } from "./exchange.js";
+import type { AppendResponse, Message, MessagesResponse, Part } from "./api.js";
+import { Draft, type DraftContext } from "./draft.js";
+import { type Ending, endingFor, isFinal, reasonIn } from "./endings.js";
+import { Conflict, Stopped, TurnTaken, Unavailable, WindowNotRead } from "./errors.js";
+import { newKey, read, toHex } from "./exchange.js";
+import { Lease } from "./lease.js";
 import { extractMessages, withMetadata } from "./messages.js";
+import { checkOptions } from "./options.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 
 /** Time between two polls for the answer of another worker. */
@@ -22,6 +26,10 @@ const POLL_INTERVAL_MS = 500;
 const PAGE = 200;
 /** The field of a message's metadata with the id of the question that it answers. */
 const MARK = "turn";
+/** The field of a draft's metadata. It stays if the answer is interrupted. */
+const DRAFT = "incomplete";
+const TAKEN = "Another worker has continued this turn. Begin it again to get the answer.";
+const STOPPED = "The answer was stopped.";
 
 /** See `Context.turn`. */
 export interface TurnOptions {
@@ -34,22 +42,31 @@ export interface TurnOptions {
 export interface TurnAppendOptions {
   /** The window that the model answered. Claude's thinking is only valid together with it. */
   window?: { version: number };
+  /** The format of the messages. By default their shape tells it. */
+  format?: Format;
 }
 
 export type TurnStepOptions = TurnAppendOptions &
-  Pick<WindowOptions, "model" | "modelFamily" | "budget">;
+  Pick<WindowOptions, "model" | "modelFamily" | "budget" | "cacheMarks">;
+
+export interface TurnWriteOptions extends Pick<TurnAppendOptions, "window"> {
+  /** The provider's, such as `length`, if this chunk has one. */
+  finishReason?: string | null;
+}
 
 /** The calls that a turn makes on its context. */
-interface ContextCalls {
-  append(messages: object, options?: object): Promise<{ seq: number }>;
+interface ContextCalls extends DraftContext {
+  post(messages: object, options: object): Promise<AppendResponse>;
   switchBranch(options: { head: number }): Promise<unknown>;
-  step<F extends Format>(
+  postStep<F extends Format>(
     format: F,
     messages: object,
-    options: TurnStepOptions & { key: string },
-  ): Promise<Window<F> & { appended: { seq: number } }>;
-  send(method: string, path: string, options: RequestOptions): Promise<Received>;
+    options: object,
+  ): Promise<Window<F> & Written>;
 }
+
+type Written = { appended: AppendResponse };
+type Send<T> = (messages: object, options: object) => Promise<T>;
 
 /**
  * A question and its answer, made by `Context.turn`.
@@ -59,6 +76,8 @@ interface ContextCalls {
  *       while (turn.answer === undefined) {
  *         await turn.append(await askTheModel(await chat.window("openai")));
  *       }
+ *     } catch (error) {
+ *       await turn.fail(error);
  *     } finally {
  *       await turn.leave();
  *     }
@@ -69,20 +88,27 @@ export class Turn {
    * calls.
    */
   answer: string | undefined;
+  /** How the answer has ended. The stored answer has the same in its metadata. */
+  ending: Ending | undefined;
   /** The stored messages that follow the question in this turn. */
   messages: Message[] = [];
 
-  private readonly owner = newKey();
-  /** The keys with which this worker has claimed the turn. */
-  private claims: string[] = [];
+  private lease!: Lease;
+  /** The text that this worker has written since its last append. */
+  private draft: Draft | undefined;
+  private streamed: TurnWriteOptions = {};
+  /** The release of the lease, once it has begun. */
+  private leaving: Promise<void> | undefined;
   private id = "";
   private name = "";
   /** The newest message of the turn, at first the question. */
   private newest!: Message;
   /** The last message of the context that was read. */
   private readSeq = 0;
-  /** The time since the newest message of the turn, by the server's clock. */
-  private ageMs = 0;
+  /** A draft after the newest message of the turn, as it was last read. */
+  private storedDraft: Message | undefined;
+  /** Whether a later question follows `storedDraft` on its branch. */
+  private hasMovedOn = false;
   /** The seqs of the tombstones that were read. They do not name their turn. */
   private readonly erased = new Set<number>();
   /** Whether the question was hidden or cleared when the turn began. */
@@ -93,7 +119,6 @@ export class Turn {
   /** @internal */
   constructor(
     private readonly context: ContextCalls,
-    private readonly sleep: (ms: number) => Promise<void>,
     private readonly answerMs: number,
   ) {
     if (!(answerMs > 0)) throw new TypeError("answerMs must be positive.");
@@ -110,9 +135,23 @@ export class Turn {
     if (this.mustSwitch) this.id += ` ${regenerate}`;
     const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(this.id));
     this.name = `turn-${toHex(new Uint8Array(hash, 0, 12))}`;
-    const { seq } = await this.context.append(question!, { replaces, recall });
+    const lease = (this.lease = new Lease(this.context, `${this.name}:${newKey()}`, this.answerMs));
+    const asked = await this.context.post(question!, { replaces, recall, headers: this.headers });
+    if ((asked.lease ?? "lost") !== "lost") lease.hold();
+    try {
+      await this.takeOver(asked);
+    } catch (error) {
+      if (error instanceof Unavailable) lease.drop();
+      await lease.release();
+      throw error;
+    }
+    return this;
+  }
+
+  private async takeOver({ seq, page }: AppendResponse): Promise<void> {
+    const { lease, context } = this;
     this.readSeq = seq - 1;
-    await this.poll();
+    await this.poll(page);
     if (this.answer === undefined && this.erased.has(seq)) {
       throw new Conflict("This question was erased. Send another one, with a new id.");
     }
@@ -122,158 +161,274 @@ export class Turn {
           " or send it with a new id.",
       );
     }
-    while (this.answer === undefined && !(await this.isClaimed())) {
-      await this.sleep(POLL_INTERVAL_MS);
+    while (this.answer === undefined && !lease.isHeld) {
+      if (!(await lease.acquire())) await context.shared.exchange.runtime.sleep(POLL_INTERVAL_MS);
       await this.poll();
     }
-    if (this.answer === undefined && this.mustSwitch) {
-      await this.context.switchBranch({ head: this.newest.seq });
+    if (this.answer === undefined && this.storedDraft && this.hasMovedOn) {
+      this.answer = answerIn([this.storedDraft]);
+      this.ending = this.storedDraft.metadata.ending as Ending;
     }
-    return this;
+    if (this.answer !== undefined) await lease.release();
+    else if (this.mustSwitch || this.storedDraft)
+      await context.switchBranch({ head: this.newest.seq });
   }
 
   /**
-   * Append what the model answered, or results of tools.
+   * Add the next piece of the text that the model is streaming. Others can follow it, and it stays
+   * if the turn is interrupted. It is saved in the background, so this never waits for the store.
+   *
+   *     for await (const chunk of stream) turn.write(chunk.choices[0]?.delta.content, { window });
+   *     await turn.finish();
+   *
+   * @throws `Stopped` if the answer was stopped before this text. `fail` catches that.
+   * @throws The error of an earlier save that the store has refused.
+   */
+  write(text: string | null | undefined, options: TurnWriteOptions = {}): void {
+    checkOptions(options, ["window", "finishReason"]);
+    const { lease, streamed } = this;
+    if (lease.isStopped || this.draft?.ending === "stopped") throw new Stopped(STOPPED);
+    if (lease.error ?? this.draft?.error) throw lease.error ?? this.draft?.error;
+    lease.touch();
+    streamed.window = options.window ?? streamed.window;
+    streamed.finishReason = options.finishReason ?? streamed.finishReason;
+    if (!text) return lease.listen(true); // The user may stop a model that is still thinking.
+    const parts = [{ type: "text", text: this.text + text }];
+    const draft = (this.draft ??= this.newDraft());
+    draft.update({ ...draft.form, parts });
+  }
+
+  private newDraft(): Draft {
+    const metadata = { [MARK]: this.id, [DRAFT]: true };
+    const form = { id: `answer-${newKey()}`, role: "assistant", parts: [], metadata };
+    const draft = new Draft(this.context, this.lease, form, (message) => this.save(message));
+    // The app may be waiting for the model. Its own `leave` reports an error.
+    draft.onEnd = () => this.lease.isStopped && this.leave().catch(() => {});
+    return draft;
+  }
+
+  private get text(): string {
+    return this.draft?.form.parts[0].text ?? "";
+  }
+
+  private save(message: object): Promise<AppendResponse> {
+    return this.context.post(message, { window: this.streamed.window, create: false });
+  }
+
+  /** Store the text from `write` as the answer. The errors are those of `append`. */
+  async finish(): Promise<void> {
+    const { window } = this.streamed;
+    if (this.draft) await this.append({ role: "assistant", content: this.text }, { window });
+  }
+
+  /**
+   * Append what the model answered, or results of tools. It replaces the text from `write`.
    *
    * @param messages - As in `Context.append`.
    * @throws `TurnTaken` if another worker has continued the turn.
+   * @throws `Stopped` if the answer was stopped.
    * @throws `Conflict` if an earlier try has appended this step, and it was erased.
    */
   async append(messages: object, options: TurnAppendOptions = {}): Promise<void> {
-    await this.write(
-      messages,
-      (marked, key) => this.context.append(marked, { ...options, key }),
-      ({ seq }) => seq,
-    );
+    checkOptions(options, ["window", "format"]);
+    await this.continue(messages, async (marked, more) => ({
+      appended: await this.context.post(marked, { ...options, ...more }),
+    }));
   }
 
   /** As `append`, and return the next window. See `Context.step`. */
-  step<F extends Format>(
+  async step<F extends Format>(
     format: F,
     messages: object,
     options: TurnStepOptions = {},
   ): Promise<Window<F>> {
-    return this.write(
-      messages,
-      (marked, key) => this.context.step(format, marked, { ...options, key }),
-      ({ appended }) => appended.seq,
+    checkOptions(options, ["window", "format", "model", "modelFamily", "budget", "cacheMarks"]);
+    return this.continue(messages, (marked, more) =>
+      this.context.postStep(format, marked, { ...options, ...more }),
     );
   }
 
-  private async write<T>(
-    messages: object,
-    send: (marked: object, key: string) => Promise<T>,
-    toSeq: (result: T) => number,
-  ): Promise<T> {
-    const key = `${this.name}-${this.newest.seq}`;
-    const marked = extractMessages(messages).map((each) => withMetadata(each, { [MARK]: this.id }));
-    let result: T;
-    try {
-      result = await send(marked, key);
-    } catch (error) {
-      if (error instanceof WindowNotRead) await this.noteAppended();
-      if (!isKeyUsed(error)) throw error;
-      throw new TurnTaken(
-        "Another worker has continued this turn. Begin it again to get the answer.",
-        error.code,
-        error.status,
-        error.details,
-        error.requestId,
+  /**
+   * End the answer as `failed`, and throw the error again. If the error is `Stopped`, it is not
+   * thrown, and the text so far becomes `answer`.
+   */
+  async fail(error: unknown): Promise<void> {
+    if (error instanceof Unavailable) this.lease.drop(); // A release would only wait again.
+    await (this.leaving ??= this.end(error instanceof Stopped ? "stopped" : "failed"));
+    if (!(error instanceof Stopped)) throw error;
+    this.answer ??= this.text;
+  }
+
+  /**
+   * Let another worker answer, if there is no answer yet. So another try can go on at once. The
+   * text from `write` stays in the history, with the ending `stopped`.
+   */
+  leave(): Promise<void> {
+    const isCut = this.draft || this.lease.isStopped;
+    // The model has ended without a word, or the app will go on later, as after an approval.
+    const otherwise = this.streamed.finishReason ? "failed" : undefined;
+    return (this.leaving ??= this.end(isCut ? "stopped" : otherwise));
+  }
+
+  private async end(ending: Ending | undefined): Promise<void> {
+    const { draft, lease } = this;
+    if (this.answer === undefined) this.ending = ending;
+    await draft?.close();
+    if (draft && !draft.ending && lease.isHeld) {
+      // If this fails, the release seals the text that the node has.
+      await this.save(withMetadata(draft.form, { ending })).catch((error) =>
+        console.warn(`contextstore: The end of an answer was not stored. ${error}`),
       );
+      draft.ending = ending;
     }
-    if (this.erased.has(toSeq(result))) {
-      // The server takes each append with this key for a retry, so the turn cannot go on.
-      throw new Conflict("The answer to this question was erased. Use regenerate for another.");
+    await lease.release(ending);
+  }
+
+  /**
+   * With these, an append also takes the lease and returns the stored messages. They are headers,
+   * because a node of 0.2 would refuse an unknown field.
+   */
+  private get headers(): Record<string, string> {
+    return { "Context-Lease": this.lease.id, Prefer: "return=representation" };
+  }
+
+  private async continue<T extends Written>(given: object, send: Send<T>): Promise<T> {
+    const { lease } = this;
+    const messages = extractMessages(given).map((each) => withMetadata(each, { [MARK]: this.id }));
+    const isLast = isFinal(messages.at(-1));
+    if (isLast) {
+      const ending = endingFor(reasonIn([given].flat().at(-1)) ?? this.streamed.finishReason);
+      messages.push(withMetadata(messages.pop()!, { ending }));
     }
-    await this.noteAppended();
+    lease.touch();
+    lease.listen(false);
+    await this.draft?.close();
+    await this.leaving;
+    const result = await this.store(messages, send).catch(async (error) => {
+      if (error instanceof WindowNotRead) await this.noteAppended(error.appended, isLast);
+      throw error;
+    });
+    await this.noteAppended(result.appended, isLast);
     return result;
   }
 
-  private async noteAppended(): Promise<void> {
-    await this.poll();
-    this.claims = [this.key(0, 0)];
-  }
-
-  /** Let another worker answer, if there is no answer yet. So another try can go on at once. */
-  async leave(): Promise<void> {
-    if (this.answer !== undefined) return;
-    for (const key of this.claims) await this.use(releaseKey(key));
-  }
-
-  /** Try to become the worker that answers. */
-  private async isClaimed(): Promise<boolean> {
-    const slot = Math.floor(this.ageMs / this.answerMs);
-    // After the first message of a tool loop its worker is at work.
-    if (slot === 0) return this.claim(0, this.messages.length > 0);
-    return (await this.claim(slot - 1)) && (await this.claim(slot));
-  }
-
-  private async claim(slot: number, isTaken = false): Promise<boolean> {
-    for (let attempt = 0; ; attempt++) {
-      const key = this.key(slot, attempt);
-      if (!(isTaken && attempt === 0) && (await this.use(key))) {
-        this.claims.push(key);
-        return true;
+  private async store<T>(messages: object[], send: Send<T>): Promise<T> {
+    const { draft, headers } = this;
+    if (draft?.ending === "stopped") throw new Stopped(STOPPED);
+    if (this.answer === undefined && (this.lease.mayBeLost || draft?.ending)) await this.takeBack();
+    const id = draft && !draft.ending && draft.form.id;
+    const key = `${this.name}-${this.newest.seq}`;
+    try {
+      return await send(id ? asRevision(messages, id) : messages, { key, headers, create: false });
+    } catch (error) {
+      if (!(error instanceof Conflict && error.code === "idempotency_conflict")) throw error;
+      if (!id || !error.details.ids?.includes(id)) {
+        throw new TurnTaken(TAKEN, error.code, error.status, error.details, error.requestId);
       }
-      if (!(await this.hasLeft(key))) return false;
+      await draft.check();
+      draft.ending ??= "abandoned";
+      return this.store(messages, send);
     }
   }
 
-  private key(slot: number, attempt: number): string {
-    return `${this.name}-${this.newest.seq}-${slot}-${attempt}`;
-  }
-
-  /** Use a key. Returns false if another worker has used it. */
-  private async use(key: string): Promise<boolean> {
-    try {
-      // Nothing changes: the request removes a field of the metadata that never existed.
-      await this.context.send("PATCH", "/metadata", {
-        body: { metadata: { [this.owner]: null } },
-        key,
-      });
-      return true;
-    } catch (error) {
-      if (!isKeyUsed(error)) throw error;
-      return false;
+  /**
+   * Go on after the node may have taken this worker for dead. What it has then marked as abandoned
+   * stays on a branch of its own, so a finished answer is still stored whole.
+   */
+  private async takeBack(): Promise<void> {
+    const { draft, newest, lease } = this;
+    const isAcquired = await lease.acquire();
+    this.leaving = undefined;
+    await this.poll();
+    if (!isAcquired || this.newest !== newest) {
+      await lease.release();
+      throw new TurnTaken(TAKEN);
     }
-  }
-
-  /** Whether the worker with this claim has left. */
-  private async hasLeft(claim: string): Promise<boolean> {
-    try {
-      // Nothing is appended, as the context has messages.
-      const body = { message: { role: "user", content: "?" }, if_seq: 0 };
-      await this.context.send("POST", "/messages", { body, key: releaseKey(claim) });
-    } catch (error) {
-      if (isKeyUsed(error)) return true;
-      if (!(error instanceof Conflict)) throw error;
+    const ending = this.storedDraft?.metadata.ending;
+    if (!ending) return;
+    if (draft && this.storedDraft!.id === draft.form.id && ending === "stopped") {
+      draft.ending = ending;
+      throw new Stopped(STOPPED);
     }
-    return false;
+    if (this.hasMovedOn) {
+      throw new TurnTaken("This answer was taken for abandoned, and the chat has gone on since.");
+    }
+    await this.context.switchBranch({ head: newest.seq });
+    if (draft) draft.ending = "abandoned";
   }
 
-  /** Read the messages since the last poll. */
-  private async poll(): Promise<void> {
-    for (;;) {
+  private async noteAppended(appended: AppendResponse, isLast: boolean): Promise<void> {
+    const { lease } = this;
+    [this.draft, this.streamed] = [undefined, {}];
+    lease.isStopped ||= appended.lease === "stopped";
+    if (isLast) lease.drop();
+    await this.poll(appended.page);
+    if (this.erased.has(appended.seq)) {
+      // The server takes each append with this key for a retry, so the turn cannot go on.
+      throw new Conflict("The answer to this question was erased. Use regenerate for another.");
+    }
+    if (this.answer !== undefined) await lease.release();
+    else if (lease.isStopped) throw new Stopped(STOPPED);
+    else if (isLast) await lease.acquire(); // The node has released it, but the model has more to say.
+  }
+
+  /**
+   * Read the messages since the last poll, and a draft again, as it may have changed. `page` saves
+   * the first request.
+   */
+  private async poll(page?: MessagesResponse): Promise<void> {
+    if (this.storedDraft) this.readSeq = this.storedDraft.seq - 1;
+    [this.storedDraft, this.hasMovedOn] = [undefined, false];
+    for (; ; page = undefined) {
       const query = { after_seq: this.readSeq, limit: PAGE, branch: "all" };
-      const response = await this.context.send("GET", "/messages", { query });
-      const { messages, next, head_seq, last_seq } = read<MessagesResponse>(response);
-      const own = messages.filter((each) => each.metadata[MARK] === this.id);
-      for (const { seq, erased } of messages) if (erased) this.erased.add(seq);
-      if (!this.newest) this.isHidden = Boolean(messages[0]?.hidden);
-      this.newest = own.at(-1) ?? this.newest ?? messages[0];
+      page ??= read<MessagesResponse>(await this.context.send("GET", "/messages", { query }));
+      const { messages, next, head_seq, last_seq } = page;
+      if (!this.newest) [this.newest, this.isHidden] = [messages[0]!, Boolean(messages[0]?.hidden)];
+      const known = this.messages.length;
+      for (const each of messages) {
+        if (each.erased) this.erased.add(each.seq);
+        if (each.seq > this.newest.seq) this.note(each);
+      }
       this.readSeq = messages.at(-1)?.seq ?? this.readSeq;
+      this.lease.seq = this.newest.seq;
       this.mustSwitch ||=
         head_seq < last_seq ||
         messages.some((each) => each.seq > this.newest.seq && "parent" in each);
-      this.messages.push(...own);
-      this.answer = answerIn(this.messages);
-      if (next === null || (this.answer !== undefined && !own.length)) {
-        const now = Date.parse(response.headers.get("Date") ?? "");
-        this.ageMs = Math.max(0, now - Date.parse(this.newest.inserted_at)) || 0;
-        return;
-      }
+      if (next === null || (this.answer !== undefined && this.messages.length === known)) return;
     }
   }
+
+  /** Take in the next message of the context. */
+  private note(message: Message): void {
+    const { seq, parent = seq - 1, metadata } = message;
+    const isOwn = metadata[MARK] === this.id;
+    if (isOwn && !metadata[DRAFT]) {
+      this.messages.push(message);
+      [this.newest, this.storedDraft] = [message, undefined];
+      [this.answer, this.ending] = [answerIn(this.messages), metadata.ending as Ending];
+    } else if (isOwn || (parent === this.newest.seq && isEmptyAnswer(message))) {
+      [this.storedDraft, this.hasMovedOn] = [message, false];
+    } else if (parent === this.storedDraft?.seq) {
+      // No window has an empty answer, so the real one can follow later.
+      if (isEmptyAnswer(this.storedDraft)) this.storedDraft = undefined;
+      else this.hasMovedOn = true;
+    }
+  }
+}
+
+/** Whether a message only says that a turn was interrupted while it had no draft. */
+function isEmptyAnswer({ metadata, parts }: Message): boolean {
+  return "ending" in metadata && parts.every(({ text }) => text === "");
+}
+
+/** The messages, of which the first takes the place of the open message `id`. */
+function asRevision([first, ...others]: any[], id: string): object[] {
+  if (first.data) return [{ ...first, data: { ...first.data, id } }, ...others]; // LangChain
+  if (first.id && first.type && !("stop_reason" in first)) {
+    // OpenAI needs the ids of its items back. A blank message is in no window.
+    return [{ id, role: "assistant", content: "" }, first, ...others];
+  }
+  return [{ ...first, id }, ...others];
 }
 
 /**
@@ -296,13 +451,4 @@ export function answerIn(messages: readonly Pick<Message, "role" | "parts">[]): 
 /** Whether a part is a tool call or its result. */
 function isTool({ type }: Part): boolean {
   return /^(tool[_-]|dynamic-tool)/.test(type);
-}
-
-/** The key that says that the worker with this claim has left. */
-function releaseKey(claim: string): string {
-  return `${claim}-left`;
-}
-
-function isKeyUsed(error: unknown): error is Conflict {
-  return error instanceof Conflict && error.code === "idempotency_conflict";
 }

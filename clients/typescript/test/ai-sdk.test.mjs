@@ -14,7 +14,7 @@ import {
   tool,
 } from "ai";
 import { MockLanguageModelV4 } from "ai/test";
-import { respond, resume, stop } from "contextstore-client/ai-sdk";
+import { load, respond, resume, stop } from "contextstore-client/ai-sdk";
 import { z } from "zod";
 
 import { chunksBetween } from "../dist/esm/frameworks/replay.js";
@@ -90,7 +90,7 @@ test("a reload in the middle of an answer shows the rest of it", async () => {
     "Where is it?",
     "It is on its way to you.",
   ]);
-  assert.deepEqual(plain(second.current.messages), await stored(chat));
+  assert.deepEqual(plain(second.current.messages[1]), (await load(chat))[1]);
 
   second.close();
 });
@@ -154,7 +154,7 @@ test("a button stops the answer and its model, for all pages", async () => {
   assert(model.doStreamCalls[0].abortSignal?.aborted);
   const answer = (await stored(chat))[1];
   assert.match(joinText(answer), /^It is(?!.*you)/);
-  assert.equal(answer.metadata, undefined);
+  assert.deepEqual(answer.metadata, { ending: "stopped" });
   assert.equal((await stop(chat)).status, 204, "there is nothing to stop");
   for (const page of pages) page.close();
 });
@@ -162,8 +162,7 @@ test("a button stops the answer and its model, for all pages", async () => {
 test("a chat that is purged during an answer stays purged, and its model stops", async () => {
   for (const settings of [{}, { metadata: { user: "ada" } }]) {
     const chat = newChat(settings);
-    let goOn = () => {};
-    const model = mockModel(["It is on its way to you."], new Promise((done) => (goOn = done)));
+    const model = mockModel(["It is on its way to you."], new Promise(() => {}));
     const parts = [{ type: /** @type {const} */ ("text"), text: "Where is it?" }];
     const response = await respond(chat, { message: { id: "q1", role: "user", parts } }, (window) =>
       streamText({ model, ...window }),
@@ -171,7 +170,6 @@ test("a chat that is purged during an answer stays purged, and its model stops",
     await until(async () => /^It/.test(joinText((await stored(chat))[1] ?? { parts: [] })));
 
     await chat.delete({ purge: true });
-    goOn();
     await response.text();
 
     await assert.rejects(chat.info(), { name: "NotFound" });
@@ -190,7 +188,7 @@ test("a page may send its last message alone, and get metadata", async () => {
     { messageMetadata: () => ({ mood: "good" }) },
   );
   assert.match(await response.text(), /"messageMetadata":{"mood":"good"}/);
-  assert.deepEqual((await stored(chat))[1].metadata, { mood: "good" });
+  assert.deepEqual((await stored(chat))[1].metadata, { mood: "good", ending: "completed" });
   const nothing = /** @type {any} */ ({});
   await assert.rejects(respond(chat, nothing, nothing), /what useChat sent/);
 });
@@ -210,7 +208,7 @@ test("an answer can be resumed before its first word, and after none", async () 
   const second = await open(chat.id, undefined);
   await until(() => second.current.status !== "ready");
   goOn();
-  await until(() => first.current.status === "error" && second.current.status === "ready");
+  await until(() => first.current.status === "error" && second.current.status === "error");
   assert.equal((await stored(chat)).map(joinText).join(""), "Where is it?");
   first.close();
   second.close();

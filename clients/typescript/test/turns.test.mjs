@@ -68,7 +68,7 @@ test("an answer without a word ends a turn", async () => {
   assert.equal(turn.answer, "");
 });
 
-test("a turn whose worker died is taken over", async () => {
+test("a turn whose worker hangs is taken over", async () => {
   const chat = newChat();
   const dead = await chat.turn(QUESTION, { answerMs: 500 });
   await dead.append(CALL);
@@ -80,7 +80,7 @@ test("a turn whose worker died is taken over", async () => {
   await second.append(ANSWER);
 
   assert.equal((await chat.turn(QUESTION)).answer, "No.");
-  assert.equal((await chat.info()).last_seq, 4);
+  assert.equal((await chat.page()).seqs.length, 4);
 });
 
 test("a question needs an id, and keeps its words", async () => {

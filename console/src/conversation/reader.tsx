@@ -343,6 +343,7 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
         </time>
         <span>#{number(seq)}</span>
         {pinned && <span class="pinned">pinned</span>}
+        <EndingLabel message={message} />
         <HiddenLabel message={message} />
         <Switcher seq={seq} />
       </header>
@@ -357,6 +358,16 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
         ) : null}
       </div>
     </article>
+  );
+}
+
+/** Says that an answer is being written, or was not completed. */
+function EndingLabel({ message: { metadata } }: { message: Message }) {
+  const ending = metadata.unfinished ? "being written" : metadata.ending;
+  if (typeof ending !== "string" || ending === "completed") return null;
+  const isBad = ending === "failed" || ending === "abandoned";
+  return (
+    <span class={isBad ? "unwell" : ""}>{ending === "length" ? "cut at its length" : ending}</span>
   );
 }
 

@@ -141,7 +141,7 @@ export function useConversation(
           // It has siblings, which only a page names.
           if (message.parent !== undefined && message.seq > page.last_seq) return reload();
           setSpan((shown) => (other ? withRevised : withLive)(shown, message));
-          showSoon();
+          if (!message.live) showSoon(); // No window has text that is not saved yet.
         },
         changed: (seq) => (refresh(other, seq), showSoon()),
         opened: () => refresh(other),

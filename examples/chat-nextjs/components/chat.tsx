@@ -10,7 +10,7 @@ import { Composer } from "./composer";
 import { MessageView } from "./message";
 import { Parts } from "./parts";
 import { useShell } from "./shell";
-import { isBeingWritten, type Page, type Source, useMessages } from "./use-messages";
+import { type Page, type Source, useMessages } from "./use-messages";
 import { Window } from "./window";
 
 /** A chat: its messages, the field for the next question, and what the model sees. */
@@ -148,7 +148,7 @@ export function Chat({ id, source, first }: { id: string; source: Source; first:
           {isOffline && "No connection to the store. Trying again…"}
         </p>
         <Composer chatId={id} onSend={ask}>
-          {messages.some((each) => isBeingWritten(each, each === last)) && (
+          {messages.some((each) => each.metadata?.unfinished) && (
             <IconButton
               label="Stop"
               icon={Square}

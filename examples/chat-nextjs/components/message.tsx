@@ -20,7 +20,7 @@ import { ConfirmButton, CopyButton, IconButton } from "./buttons";
 import { Composer } from "./composer";
 import { Parts } from "./parts";
 import { useShell } from "./shell";
-import { ERASED, isBeingWritten } from "./use-messages";
+import { ERASED } from "./use-messages";
 
 interface Props {
   chatId: string;
@@ -46,7 +46,7 @@ export function MessageView(props: Props) {
   const { attempt, refresh } = useShell();
   const [isEditing, setEditing] = useState(false);
   const shown = toUIMessage(message);
-  const isWritten = isBeingWritten(message, isLast);
+  const isWritten = Boolean(message.metadata?.unfinished);
   // An answer takes no decision before its last form is stored.
   const mayDecide = isLast && !isWritten && !isSending && !hidden;
   const isEmpty = message.parts.every(({ type }) => type === "step-start");
@@ -105,7 +105,7 @@ export function MessageView(props: Props) {
       {hasFile && <Unseen chatId={chatId} seq={seq} />}
       {erased && <p className="note">This message was erased.</p>}
       {hidden && !isCleared && !erased && <p className="note">Hidden from the model</p>}
-      {metadata?.failed ? (
+      {metadata?.ending === "failed" || metadata?.ending === "abandoned" ? (
         <p className="note failed">The model has failed. Regenerate to try again.</p>
       ) : (
         isEmpty && !erased && !isWritten && <p className="note">No answer.</p>

@@ -16,14 +16,6 @@ export const ERASED: Partial<Message> = { parts: [], metadata: {}, erased: true 
 
 /** Time without a stream after which the page says so, and the pause after a failure. */
 const RETRY_MS = 3_000;
-/** An answer that did not grow for this time has lost its writer. */
-const ABANDONED_MS = 120_000;
-
-/** Whether the model is still writing an answer. It may go on behind the next question. */
-export function isBeingWritten({ metadata, inserted_at }: Message, isLast: boolean): boolean {
-  const isRecent = Date.now() - Date.parse(inserted_at) < ABANDONED_MS;
-  return Boolean(metadata?.unfinished) && (isLast || isRecent);
-}
 
 /** The active branch of a chat, live from the store. So each open page shows the same. */
 export function useMessages(id: string, { baseUrl, prefix, contextId }: Source, first: Page) {

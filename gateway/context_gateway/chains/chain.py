@@ -13,6 +13,7 @@ from context_gateway.protocol.errors import Json
 from context_gateway.protocol.histories import is_system
 from context_gateway.protocol.ids import INPUT, Group, group_of
 from context_gateway.protocol.items import FORMAT, as_listed
+from context_gateway.protocol.outputs import ending_marks
 from context_gateway.protocol.recognition import FINGERPRINT, essence, without_fingerprint
 from contextstore import ContextInfo, NotFound, Window
 
@@ -80,8 +81,10 @@ class Record(msgspec.Struct, frozen=True):
         message: Json = {"id": self.response["id"], "role": "assistant", "parts": [part]}
         if usage := self.response.get("usage"):
             message["usage"] = {**usage, "model": self.response["model"]}
+        reason = (self.response.get("incomplete_details") or {}).get("reason")
+        message["metadata"] = ending_marks(reason, calls_tools=self.waits_for_results)
         if self.fingerprint:
-            message["metadata"] = {FINGERPRINT: self.fingerprint}
+            message["metadata"][FINGERPRINT] = self.fingerprint
         if self.view is not None:
             # The store did not build this window, so it must not calibrate its token counts with
             # this usage. It never calibrates with a message that has `inserted_at`.

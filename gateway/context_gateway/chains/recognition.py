@@ -16,6 +16,7 @@ from context_gateway.chains.users import user_of
 from context_gateway.protocol.errors import Json
 from context_gateway.protocol.histories import text_of
 from context_gateway.protocol.recognition import FINGERPRINT, Alignment, History
+from contextstore import NotFound
 
 CANDIDATES_MAX = 16
 """The maximum number of stored chats that one metadata search returns for comparison with a
@@ -95,15 +96,27 @@ class _Newest:
 
 
 async def find_match(
-    tenant: Tenant, id_prefix: str, history: History, user: str | None
+    tenant: Tenant,
+    id_prefix: str,
+    history: History,
+    user: str | None,
+    misses: list[Json] | None = None,
 ) -> Match | None:
     """Return the stored chat that best matches `history`, or None. Only chats of `user` whose ids
-    start with `id_prefix` are searched."""
-    tried, best = set[str](), None
+    start with `id_prefix` are searched.
+
+    Each search asks all shards. So a caller that tries several parts of one history passes the same
+    `misses`, which collects the filters that found nothing.
+    """
+    tried, best, misses = set[str](), None, [] if misses is None else misses
     for wanted in history.lookups():
+        if wanted in misses:
+            continue
         page = await tenant.store.list_page(
             id_prefix, metadata=wanted, newest_first=True, limit=CANDIDATES_MAX
         )
+        if not page.contexts:
+            misses.append(wanted)
         for info in page.contexts:
             if info.id not in tried and user_of(info.metadata) == user:
                 tried.add(info.id)
@@ -113,6 +126,19 @@ async def find_match(
         if best and best.is_convincing:
             break
     return best
+
+
+async def continued_chat(chain: Chain, history: History, user: str | None) -> Match | None:
+    """Return the match if this chat belongs to `user`, and ends with the last answer of `history`.
+    It needs no search."""
+    try:
+        info = await chain.get()
+    except NotFound:
+        return None
+    if info["status"] != "active" or user_of(info["metadata"]) != user:
+        return None
+    match = await _match(chain, info["metadata"], history)
+    return match if match and match.is_perfect else None
 
 
 async def remember_turns(chain: Chain, history: History, *, is_whole: bool) -> None:

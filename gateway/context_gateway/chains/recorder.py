@@ -28,7 +28,7 @@ from context_gateway.admission import (
     wait_for_turn,
 )
 from context_gateway.chains.chain import Chain
-from context_gateway.chains.recognition import Match, find_match, remember_turns
+from context_gateway.chains.recognition import Match, continued_chat, find_match, remember_turns
 from context_gateway.chains.tenants import Tenant
 from context_gateway.chains.users import user_of
 from context_gateway.chains.writes import configure, in_batches
@@ -73,6 +73,8 @@ class Chat(NamedTuple):
     names."""
     settings: Json
     """The fields for the PUT request that creates the chat in the store."""
+    marks: Json
+    """The metadata that says how the answer has ended."""
 
 
 class Recorder:
@@ -199,10 +201,15 @@ async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match
     index is usually 0. It is higher if the app has cut out the middle of the chat, so that only the
     messages after the gap match.
     """
-    match = await find_match(tenant, "chat_", asked, user)
+    # Most apps send the whole chat, and its first two turns give the id of its copy.
+    opening = asked.opening()
+    if opening and (match := await continued_chat(Chain(tenant, f"chat_{opening}"), asked, user)):
+        return match, 0
+    misses: list[Json] = []
+    match = await find_match(tenant, "chat_", asked, user, misses)
     if len(asked.answer_ends) > 1 and not (match and match.is_convincing):
         for start in asked.answer_ends[0], len(asked.prompt) + 1:
-            rest = await find_match(tenant, "chat_", asked.since(start), user)
+            rest = await find_match(tenant, "chat_", asked.since(start), user, misses)
             if rest and rest.is_convincing:
                 first_id = asked.fingerprints()[start - 1]
                 if first_id and await rest.chain.message(first_id, media="reference"):
@@ -233,6 +240,8 @@ async def _store(
         # Without a unique id, the store would mistake an equal answer from another call for a
         # repeat.
         messages[-1]["metadata"] = {CALL: random_text()}
+    if chat.answer and chat.marks:
+        messages[-1]["metadata"] = {**messages[-1].get("metadata", {}), **chat.marks}
     is_new = False
     for batch in in_batches(messages):
         parent_seq, is_new = await _append(chain, batch, chat.format, parent_seq)

@@ -38,6 +38,15 @@ ENDINGS: dict[str, str | None] = {
 for an incomplete response, or to None if the response is complete. An unlisted value is an
 error."""
 
+
+def ending_marks(incomplete_reason: str | None, *, calls_tools: bool) -> Json:
+    """Return the metadata by which the store knows how an answer has ended. An answer that waits
+    for the results of its tools has not ended yet."""
+    if incomplete_reason:
+        return {"ending": "length" if incomplete_reason == CUT else "failed"}
+    return {} if calls_tools else {"ending": "completed"}
+
+
 OWN_CALL_ID_CHARS_MAX = 64
 """The length in characters above which a model's tool call id is passed on unchanged. The gateway
 normally substitutes its own id, but such a long id contains data that the provider expects back."""

@@ -23,6 +23,7 @@ from context_node.http.auth import Access, Hosts
 from context_node.http.calls import audited, endpoint
 from context_node.http.environment import ENVIRONMENT, Environment, HttpCounts, OpenStreams
 from context_node.http.handlers import (
+    answers,
     appends,
     backups,
     cluster,
@@ -144,6 +145,7 @@ def all_routes() -> tuple[Route, ...]:
         *window.routes,
         *messages.search_routes,
         *profiles.routes,
+        *answers.routes,
         *streams.routes,
         *policies.routes,
         *usage.routes,

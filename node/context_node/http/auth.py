@@ -109,15 +109,13 @@ class Access:
         require(identity, tenant_scope or route.scope)
         return identity
 
-    def still_allows(self, identity: Identity) -> bool:
-        """Whether an identity that was admitted with the scope `read` may still read all that it
+    def still_allows(self, identity: Identity, scope: Scope = Scope.READ) -> bool:
+        """Whether an identity that was admitted with this scope may still reach all that it
         could. Cheap: it compares key ids, not secrets."""
         if self.keyring is None:
             return True
         now = self.keyring.current(identity.key_id)
-        return (
-            now is not None and Scope.READ in now.scopes and identity.prefix.startswith(now.prefix)
-        )
+        return now is not None and scope in now.scopes and identity.prefix.startswith(now.prefix)
 
     def check_still_allowed(self, identity: Identity) -> None:
         """For a request that has waited. Raises `Unauthenticated` unless `still_allows`."""
@@ -248,7 +246,7 @@ def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
 PREFLIGHT_HEADERS = {
     "Access-Control-Allow-Headers": (
         "Authorization, Content-Type, Idempotency-Key, If-None-Match, Last-Event-ID, X-Request-Id,"
-        " Range, traceparent, tracestate"
+        " Context-Lease, Prefer, Range, traceparent, tracestate"
     ),
     "Access-Control-Max-Age": "600",
 }

@@ -245,6 +245,12 @@ def _read_idempotency_key(request: web.Request) -> str | None:
     return key
 
 
+def _read_lease(request: web.Request) -> str | None:
+    """The id of a lease, from the path or else the header. Raises `InvalidRequest`."""
+    given = request.match_info.get("lease", request.headers.get("Context-Lease"))
+    return None if given is None else valid_id(given, KEY_CHARACTERS_MAX, "lease id")
+
+
 _READERS: Mapping[str, Callable[[web.Request], object]] = {
     "context_id": read_context_id,
     "seq": _read_seq,
@@ -254,6 +260,7 @@ _READERS: Mapping[str, Callable[[web.Request], object]] = {
     "node": lambda request: request.match_info["node"],
     "shard": _read_shard,
     "key": _read_idempotency_key,
+    "lease": _read_lease,
 }
 """For each name of a handler's parameter, the function that reads it from the path or a header."""
 
@@ -308,7 +315,7 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
         raise _too_large(bytes_max)
     coding = _coding(headers["Content-Encoding"]) if "Content-Encoding" in headers else ""
     if "Expect" in headers:
-        _send_continue(request)
+        send_continue(request)
     content = request.content
     has_arrived = content.is_eof()
     try:
@@ -360,7 +367,7 @@ def _coding(given: str) -> str:
     return coding
 
 
-def _send_continue(request: web.Request) -> None:
+def send_continue(request: web.Request) -> None:
     """Respond to `Expect: 100-continue` only when the body is needed, so that a request that is
     rejected by its headers never sends one."""
     if request.headers["Expect"].lower() != "100-continue":

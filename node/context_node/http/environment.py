@@ -13,7 +13,7 @@ from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.base.config.settings import HttpLimits
-from context_node.base.security.key_format import Identity
+from context_node.base.security.key_format import Identity, Scope
 from context_node.cluster.nodes.admin import ClusterAdmin
 from context_node.cluster.nodes.status.reporter import LocalStatus
 from context_node.http.auth import ANYONE, Access
@@ -46,16 +46,17 @@ class HttpCounts:
 
 
 class Slot:
-    """One open stream. Its client was admitted as `identity`, with the scope `read`."""
+    """One open stream. Its client was admitted as `identity`, with `scope`."""
 
-    def __init__(self, identity: Identity, memory: StreamMemory) -> None:
+    def __init__(self, identity: Identity, scope: Scope, memory: StreamMemory) -> None:
+        self.scope = scope
         self.memory = memory
         self.identity = identity
         self.stop_reason = ""
         self.close_code = WSCloseCode.OK
-        self._task: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[object] | None = None
 
-    def attach(self, task: "asyncio.Task[None]") -> None:
+    def attach(self, task: "asyncio.Task[object]") -> None:
         """Set the task that sends the stream's frames. `stop` cancels it."""
         self._task = task
 
@@ -90,7 +91,9 @@ class OpenStreams:
         return self._key_streams_max if identity is not ANYONE and self._streams_max else None
 
     @contextmanager
-    def slot(self, identity: Identity, ticket: Ticket | None) -> Iterator[Slot]:
+    def slot(
+        self, identity: Identity, ticket: Ticket | None, scope: Scope = Scope.READ
+    ) -> Iterator[Slot]:
         """Reserve a slot for one stream while the context manager is open. Raises `RateLimited` if
         the key or the ticket has too many, `Overloaded` if all are in use, `Unavailable` after
         `close`."""
@@ -113,7 +116,7 @@ class OpenStreams:
                 retry_after_s=RETRY_S,
                 streams_max=self._streams_max,
             )
-        slot = Slot(identity, StreamMemory(self._budget, identity.key_id))
+        slot = Slot(identity, scope, StreamMemory(self._budget, identity.key_id))
         self._counts.update(owners)
         self._slots.add(slot)
         self._metrics.streams += 1
@@ -134,10 +137,10 @@ class OpenStreams:
         for slot in self:
             slot.stop(reason)
 
-    def stop_revoked(self, is_allowed: Callable[[Identity], bool]) -> None:
+    def stop_revoked(self, is_allowed: Callable[[Identity, Scope], bool]) -> None:
         """End the streams whose key no longer has access. Does not wait."""
         for slot in self:
-            if not is_allowed(slot.identity):
+            if not is_allowed(slot.identity, slot.scope):
                 slot.stop(KEY_REVOKED, WSCloseCode.POLICY_VIOLATION)
 
     def _check(self, owner: object, kind: str, limit_name: str, limit: int) -> None:

@@ -185,6 +185,9 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
         windows.writes_from_nothing,
     )
+    answers = node.service.answers
+    yield gauge("live_answers", "Drafts in the shards that this node leads.", answers.count_led())
+    yield by_cause("answers", "Answers that have ended, by ending.", answers.endings, "ending")
     recalls = node.service.appends.recaller.counts
     yield by_cause(
         "recalls",

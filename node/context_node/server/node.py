@@ -401,11 +401,13 @@ class Node:
         self.tasks.spawn(self.expiry.run(), "expiry")
         self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
+        self.tasks.spawn(self.service.leases.keep_expiring(), "leases")
         if self.cluster is None:
             await self.service.policies.reconcile()
         else:
             self.cluster.take_part()
             self.tasks.spawn(self.service.policies.keep_copying(), "policies")
+            self.tasks.spawn(self.service.live_text.keep_relaying(), "live text")
         self.state.open()
 
     async def stop(self, failure: BaseException | None = None) -> None:
@@ -501,7 +503,6 @@ class Node:
             if event.kind == "erased":
                 return
             self.windows.forget(event.context_id)
-            self.service.deltas.open_revisions.forget(event.context_id)
             if self.histories.cold is not None:
                 self.histories.cold.forget(event.context_id)
         if self._archive_note is not None:
@@ -509,6 +510,7 @@ class Node:
         self.runs.due.note(replica, event)
         if self.embeddings is not None:
             self.embeddings.indexer.note(replica, event)
+        self.service.answers.note(replica, event)
         notify_subscriptions(replica, event)
 
     def _on_compared(self, replica: Replica, mark: str) -> None:
@@ -526,7 +528,6 @@ class Node:
 
     def _on_unreported_purge(self, shard: int) -> None:
         self.windows.forget_shard(shard)
-        self.service.deltas.open_revisions.clear()
         self._note_purge()
 
     def _note_purge(self) -> None:

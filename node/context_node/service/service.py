@@ -9,6 +9,9 @@ from context_node.cluster.nodes.members import ShardMap
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
+from context_node.service.answers.endings import Endings
+from context_node.service.answers.leases import Leases
+from context_node.service.answers.live_text import LiveText
 from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas
 from context_node.service.contexts.clock_resets import ClockResets
@@ -17,6 +20,7 @@ from context_node.service.contexts.settings import ContextSettings
 from context_node.service.contexts.writes import Writes
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
+from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import Tenants
 from context_node.service.policies import NamedPolicies
 from context_node.service.preparation import MessagePreparer
@@ -149,7 +153,8 @@ class Service:
             cache=cache,
             withdrawals=self.withdrawals,
         )
-        self.reads = Reads(**common, histories=histories)
+        self.answers = LiveAnswers()
+        self.reads = Reads(**common, histories=histories, answers=self.answers)
         self.lists = Lists(**common)
         self.streams = StreamReads(
             **common,
@@ -157,6 +162,7 @@ class Service:
             histories=histories,
             stream_lag_max=stream_lag_max,
             budget=stream_budget,
+            answers=self.answers,
         )
         self.searches = Searches(
             **common, lists=self.lists, histories=histories, searcher=searcher, tenants=self.tenants
@@ -192,7 +198,15 @@ class Service:
             defaults=defaults,
             check_derived=self.erasures.check_derived,
         )
-        self.deltas = Deltas(**common, appends=self.appends, preparer=preparer)
+        self.deltas = Deltas(**common, appends=self.appends)
+        self.leases = Leases(
+            **common,
+            answers=self.answers,
+            endings=Endings(self.appends, self.writes, histories),
+            writes=self.writes,
+            level=level,
+        )
+        self.live_text = LiveText(**common, answers=self.answers, level=level)
         self.withholdings = Withholdings(
             **common,
             withdrawals=self.withdrawals,

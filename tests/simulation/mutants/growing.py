@@ -4,7 +4,7 @@ from support.contexts.planted import Mutant
 
 BATCHES = "context_node.jobs.archive.batches"
 CHANGES = "context_node.state.shard.changes"
-DELTAS = "context_node.state.apply.deltas"
+DELTAS = "context_node.service.appends.deltas"
 IDEMPOTENCY = "context_node.state.shard.message_ids"
 
 MUTANTS = (
@@ -27,7 +27,7 @@ MUTANTS = (
     Mutant(
         "a delta that comes again is not recognised",
         "H4",
-        ((DELTAS, "(first := find_revision(row, delta_digest))", "(first := None)"),),
+        ((DELTAS, "return cast(Appended, known.result)", "pass"),),
     ),
     Mutant(
         "the archive copies the open message",

@@ -21,6 +21,7 @@ from context_node.jobs.backup.erasures import PART_EVENTS
 from context_node.server.options import NodeOptions
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.policies import POLICIES_BYTES_MAX
+from context_node.state.api.answers import PIECE_CHARS_MAX
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.searches import ENTRY_CHARS_MAX, TOKENS_MAX
 from context_node.state.search.words import QUERY_WORDS_MAX
@@ -148,6 +149,11 @@ class LargestRequests:
         add("appendMessages", "parts", "", new, lambda _: self._parts_batch, id="parts-#")
         add("appendMessages", "file", "", new, lambda _: self._file_batch, id="upload-#")
         add("appendDelta", "", "open", body=lambda _: self._delta, id="open-#")
+        for route in "acquireLease", "renewLease", "releaseLease":
+            add(route, "", "open", id="open-#", lease="turn:" + "w" * 251)
+        piece = {"seq": 1, "offset": 0, "text": "😀" * PIECE_CHARS_MAX}
+        add("sendLiveText", "", "open", body=piece, id="open-#")
+        add("stopAnswers", "", "open", id="open-#")
         add("previewPolicy", "given", "", body=lambda _: self._full_batch)
 
         add("getFile", "", "file", id="file", sha256=lambda _: sha256(self._picture).hexdigest())
@@ -267,6 +273,7 @@ class LargestRequests:
                     yield Request("putPolicy", {"name": f"p-{n}"}, body=b'{"strategy": "last_n"}')
             case "open":
                 half = _message(self._text(self._message_bytes // 2), id="answer", open=True)
+                half["metadata"] = {"unfinished": True}
                 for n in numbers:
                     yield _append(f"open-{n}", encode({"message": half}))
             case "file":

@@ -9,11 +9,13 @@ from random import Random
 from typing import Any
 
 from contextstore import AsyncStore
+from support.clients.answer_workers import WAYS, running_worker, said
 from support.fault_runs.client_run import ClientRun
 from support.fault_runs.cluster_run import CLIENTS, SETTLE_S, Report
 from support.fault_runs.machines import Machine
 from support.fault_runs.typescript_run import TypescriptRun
 from support.releases import paused_chat
+from support.releases.builds import PREVIOUS, typescript_of
 from support.releases.long_chats import KINDS, chat_messages
 
 PROBES = 16
@@ -29,6 +31,8 @@ class UpgradeRun(ClientRun):
         self.typescript.machines, self.typescript._stop = self.machines, self._stop
         self.windows = Counter[str]()
         """The number of probes that got the `old` and the `new` window."""
+        self.answers = Counter[str]()
+        """The number of streamed answers, by the release and the way of their client."""
         self._folder, self._old = folder, old_python
         self._past_windows: dict[tuple[str, int], Any] = {}
 
@@ -41,6 +45,7 @@ class UpgradeRun(ClientRun):
             await self._settled()
             loads = [*map(self._client, range(CLIENTS)), self.typescript._client(0)]
             loads += [self._hold_long_chats(store, kind) for kind in KINDS]
+            loads += [self._stream_answers(store, *each) for each in self._writers_of_answers()]
             clients += map(asyncio.create_task, loads)
 
             await self._roll(store)
@@ -120,6 +125,29 @@ class UpgradeRun(ClientRun):
                     await chat.update(budget=rng.choice((1_200, 3_000)))
                 if rng.random() < 0.03 and done.seq > 10:
                     await chat.erase_message(done.seq - 10)
+
+    def _writers_of_answers(self) -> list[tuple[str, str, dict[str, Any]]]:
+        old = {"python": self._old, "client": typescript_of(PREVIOUS)}
+        return [(PREVIOUS, way, old) for way in ("python", "respond")] + [
+            ("new", way, {}) for way in WAYS
+        ]
+
+    async def _stream_answers(
+        self, store: AsyncStore, release: str, way: str, build: dict[str, Any]
+    ) -> None:
+        """Keep an answer in progress at all times. Its user, a follower and the store must
+        agree."""
+        urls = ",".join(machine.url for machine in self.machines)
+        async with running_worker(way, urls, **build) as worker:
+            while not self._stop.is_set():
+                chat = store.context(f"answer-{next(self._names)}")
+                asked = await worker.ask(chat.id, words=20, pause_s=0.3).shown()
+                await worker.follow(chat.id).shown(20)
+                assert ((await asked.done()).text, asked.error) == (said(20), None), (release, way)
+                _, answer = (await chat.page(branch="all")).messages
+                assert answer["parts"][-1]["text"] == said(20)
+                assert answer["metadata"].get("ending") == (None if build else "completed")
+                self.answers[f"{release} {way}"] += 1
 
     async def _command(self, python: str, *words: str, on: Machine | None = None) -> str:
         url = ("--url", (on or self.machines[0]).url) if "verify" not in words else ()

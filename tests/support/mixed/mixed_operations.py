@@ -164,6 +164,21 @@ class Chats:
         if saved and delta["open"]:
             self._open[self._id, name] = saved["version"]
 
+    async def stream_live(self) -> None:
+        """Begin a draft with live text. It ends after another operation, which may erase it."""
+        name, saved = self._marker()[2:], self._text()
+        draft = {"id": name, "role": "assistant", "content": saved, "open": True}
+        appended = await self._append({**draft, "metadata": {"unfinished": True, "lease": name}})
+        live, path = self._random.choice(TOPICS), f"/v1/contexts/{self._id}"
+        piece = {"seq": appended["seq"], "offset": len(saved), "text": live}
+        assert (await self.api.call("POST", f"{path}/live", piece)).status == 204
+        await self._random.choice([Chats.talk, Chats.hide, Chats.change_model, Chats.erase])(self)
+        assert (await self.api.call("DELETE", f"{path}/leases/{name}?ending=failed")).status == 204
+        ended = await self._ask("GET", f"/messages/by-id/{name}")
+        if not ended.get("erased"):
+            assert ended["parts"][0]["text"] == saved + live, "H9"
+            assert ended["metadata"] == {"ending": "failed"}, "H9"
+
     async def ask_twice(self) -> None:
         """The answer to the first question comes after the second."""
         first, second = [
@@ -452,6 +467,7 @@ OPERATIONS: dict[Operation, int] = {
     Chats.answer_late: 3,
     Chats.stream: 3,
     Chats.go_on: 3,
+    Chats.stream_live: 2,
     Chats.ask_twice: 1,
     Chats.think: 4,
     Chats.report_usage: 2,

@@ -36,3 +36,13 @@ def built_release(release: str, target: str = ".venv/.node") -> Path:
 def python_of(release: str) -> str:
     """The Python of an environment in which a release is installed."""
     return str(built_release(release) / ".venv/bin/python")
+
+
+def typescript_of(release: str) -> Path:
+    """The folder of a release's TypeScript client, built with this checkout's packages."""
+    client = built_release(release) / "clients/typescript"
+    if not (client / "dist/cjs/package.json").exists():
+        if not (client / "node_modules").exists():
+            (client / "node_modules").symlink_to(ROOT / "clients/typescript/node_modules")
+        subprocess.run(["npm", "run", "--silent", "build"], cwd=client, check=True)
+    return client

@@ -57,10 +57,6 @@ tool's schema may require them."""
 NESTING_MAX = 12
 """JSON that is nested deeper than this is truncated as plain text, to limit the running time."""
 
-TOKENS_PER_CHAR_MAX = 4
-"""The most tokens that one character can cost: a character has at most four bytes, and a token
-covers at least one byte."""
-
 CUT_TEXT = " omitted ...]"
 """The end of the marker that replaces the removed middle of a truncated part."""
 HINTED_CUT_TEXT = " omitted; read_message(seq="
@@ -142,24 +138,6 @@ def cut_part(part: Mapping[str, Any], depth: int, seq: int, depths: int = 0) -> 
     if depths > len(kept):
         kept = [*_light_chars(part["text"]), *kept]
     return _with_content(part, content, kept[depth - 1], seq)
-
-
-def cut_bounds(part: Mapping[str, Any], frame_tokens: int, tokens: int) -> tuple[int, ...]:
-    """Return an upper bound for the tokens of each truncated form of a part, longest first, without
-    running a tokenizer.
-
-    `tokens` is the cost of the complete part, and `frame_tokens` is an upper bound for its cost
-    without the content that can be truncated.
-    """
-    content = _content(part)
-    kept = _kept_chars(content) if content else ()
-    return tuple([min(tokens, frame_tokens + TOKENS_PER_CHAR_MAX * chars) for chars in kept])
-
-
-def part_frame(part: Mapping[str, Any]) -> dict[str, Any]:
-    """The fields of a part that truncation never shortens."""
-    cut = _REASONING_FIELDS if part_kind(part) == REASONING else _content(part)
-    return {name: value for name, value in part.items() if name not in cut}
 
 
 def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:

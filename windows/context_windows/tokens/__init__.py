@@ -10,14 +10,12 @@ whether that has happened. A process with smaller or faster counters can install
 
 from context_windows.tokens.counting import (
     THREAD_CHARS_MIN,
-    Tally,
     count_outputs,
     count_part,
     count_parts,
     count_text,
     distribute,
     is_plain_text,
-    with_markup,
 )
 from context_windows.tokens.tokenizers import (
     DEFAULT_TOKENIZER,
@@ -34,7 +32,6 @@ __all__ = [
     "THREAD_CHARS_MIN",
     "TOKENIZERS",
     "Counters",
-    "Tally",
     "UnknownTokenizer",
     "count_loaded_tool",
     "count_outputs",
@@ -46,5 +43,4 @@ __all__ = [
     "is_loaded",
     "is_plain_text",
     "use_counters",
-    "with_markup",
 ]

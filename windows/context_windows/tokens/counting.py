@@ -16,11 +16,9 @@ Counting loads the vocabulary if necessary (see `tokenizers`).
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Mapping, Sequence
 from json import dumps
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -73,11 +71,6 @@ Up to this length, counting takes about 1 ms for English and at most about 9 ms 
 tiktoken releases the GIL while it counts.
 """
 
-TALLY_CHARS_MIN: Final = 256
-"""Text up to this length is always counted from scratch. A `Tally` recognises longer text by this
-many leading characters."""
-
-
 SUMMARY_FRAME_TOKENS: Final = 80
 """The tokens that Anthropic bills for the text it adds around a `compaction` block."""
 
@@ -97,95 +90,20 @@ def count_text(tokenizer: str, text: str) -> int:
     The result is at most the number of UTF-8 bytes in the text, or twice that if the tokenizer is
     an estimate. Raises UnknownTokenizer.
     """
-    tally = _tally.get() if len(text) > TALLY_CHARS_MIN else None
-    if tally is None and len(text) <= SLICE_CHARS_MAX:
+    if len(text) <= SLICE_CHARS_MAX:
         return short_counter(tokenizer)(text)
     estimate = ESTIMATES.get(tokenizer)
     if estimate is not None:
         return estimate.of(text, count_text(estimate.vocabulary, text))
-    if tally is not None:
-        return tally.count(tokenizer, text)
     # Very long text is counted in a worker thread, where the word-by-word counter would have to
     # wait for the GIL after each new word.
     by_word = len(text) <= THREAD_CHARS_MIN
     count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
-    return _continue_count(count, _Counted(), text).tokens
-
-
-class _Counted(NamedTuple):
-    """A text and its token count, with the state needed to resume counting when the text grows."""
-
-    text: str = ""
-    tokens: int = 0
-    shared: int = 0
-    """The length of the prefix that a new text must share with `text` for counting to resume at
-    `position`."""
-    slice_start: int = 0
-    position: int = 0
-    """The token boundary at which counting resumes. `tokens_before` tokens precede it."""
-    tokens_before: int = 0
-
-
-class Tally:
-    """Counts growing text, such as a streaming message, incrementally.
-
-    Each round tokenizes only the new text and whatever follows it in the same JSON. The counts are
-    exactly the same as without a tally.
-
-        with tally.round():
-            cost = count_part(tokenizer, part)
-    """
-
-    def __init__(self) -> None:
-        self._previous: dict[tuple[str, str], _Counted] = {}
-        self._current: dict[tuple[str, str], _Counted] = {}
-
-    @contextmanager
-    def round(self) -> Iterator[None]:
-        """Count one version of a growing text. Inside this `with` block, `count_text` reuses its
-        work from the previous such block, and tokenizes only the end of the text that has
-        changed."""
-        self._previous, self._current = self._current, {}
-        token = _tally.set(self)
-        try:
-            yield
-        finally:
-            _tally.reset(token)
-
-    def count(self, vocabulary: str, text: str) -> int:
-        """Count the tokens of `text`, reusing the work for an earlier text with the same
-        beginning."""
-        key = vocabulary, text[:TALLY_CHARS_MIN]
-        known = self._current.get(key) or self._previous.get(key) or _Counted()
-        if known.text != text:
-            known = _continue_count(short_counter(vocabulary), known, text)
-        self._current[key] = known
-        return known.tokens
-
-
-_tally: ContextVar[Tally | None] = ContextVar("tally", default=None)
-
-
-def _continue_count(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
-    """Count `text`, reusing the count of the prefix that it shares with `known`. The text is sliced
-    at the same positions as in a count from scratch."""
-    previous, _, shared, start, position, total = known
-    if not text.startswith(previous[:shared]):
-        shared = start = position = total = 0
-    # A prefix that two versions share will be in the next version too. The rest, such as closing
-    # JSON brackets, may move.
-    while shared < len(previous) and text.startswith(previous[shared : shared + 32], shared):
-        shared = min(shared + 32, len(previous))
-    while start + SLICE_CHARS_MAX < shared:
-        start = _slice_end(text, start)
-        total, position = total + count(text[position:start]), start
-    if match := _TOKEN_END.match(text, position, shared):
-        total, position = total + count(text[position : match.end()]), match.end()
-    tokens, begin, end = total, position, start
-    while end < len(text):
-        end = _slice_end(text, end)
-        tokens, begin = tokens + count(text[begin:end]), end
-    return _Counted(text, tokens, shared, start, position, total)
+    tokens = start = 0
+    while start < len(text):
+        end = _slice_end(text, start)
+        tokens, start = tokens + count(text[start:end]), end
+    return tokens
 
 
 def _slice_end(text: str, start: int) -> int:
@@ -215,10 +133,10 @@ def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model
         ):
             markup = profile_of(model).rates.template.message
             return [short_counter(tokenizer)(text) + markup]
-    return with_markup(tokenizer, [count_part(tokenizer, part, model) for part in parts], model)
+    return _with_markup([count_part(tokenizer, part, model) for part in parts], model)
 
 
-def with_markup(tokenizer: str, counts: list[int], model: Model) -> list[int]:
+def _with_markup(counts: list[int], model: Model) -> list[int]:
     """Add the chat template's per-message markup to the first non-zero value in `counts`, which are
     results of `count_part`. Modifies `counts` and returns it."""
     markup = profile_of(model).rates.template.message

@@ -60,7 +60,7 @@ async def _open(
     body = step.body
     limits = aiohttp.ClientTimeout(
         # aiohttp has no timeout for writes. Before Python 3.12, `wait_for` may lose a cancellation.
-        total=pool_s + write_s + read_s if body else None,
+        total=pool_s + write_s + read_s if body and isinstance(body, bytes) else None,
         connect=pool_s + connect_s,
         sock_connect=connect_s,
         sock_read=read_s,
@@ -70,7 +70,7 @@ async def _open(
             step.method,
             URL(quote(step.url, safe=punctuation), encoded=True),
             headers=step.headers,
-            data=BytesIO(body) if body and len(body) > WHOLE_BYTES_MAX else body,
+            data=BytesIO(body) if isinstance(body, bytes) and len(body) > WHOLE_BYTES_MAX else body,
             timeout=limits,
             allow_redirects=False,  # A redirect can turn a write into a GET.
             raise_for_status=False,

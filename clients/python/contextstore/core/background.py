@@ -1,18 +1,19 @@
-"""Runs work that no call waits for, one piece at a time. Its errors are only logged."""
+"""Runs work that no call waits for. Its errors are only logged."""
 
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import cast
 
-from contextstore.core.exchange import logger
+from contextstore.core.exchange import Signal, Wait, logger
 
 
 class AsyncBackground:
-    """Runs it in a task."""
+    """Runs it in tasks."""
 
     def __init__(self) -> None:
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
 
     def start(self, work: Callable[[], Awaitable[None]]) -> None:
         async def run() -> None:
@@ -21,18 +22,30 @@ class AsyncBackground:
             except Exception:
                 logger.debug("Work in the background failed.", exc_info=True)
 
-        self.cancel()
         with suppress(RuntimeError):  # There is no loop of asyncio.
-            self._task = asyncio.get_running_loop().create_task(run())
+            self._tasks.add(task := asyncio.get_running_loop().create_task(run()))
+            task.add_done_callback(self._tasks.discard)
 
     def cancel(self) -> None:
-        if self._task is not None:
+        for task in self._tasks:
             with suppress(RuntimeError):  # Its loop is closed.
-                self._task.cancel()
+                task.cancel()
+
+    def new_signal(self) -> Signal:
+        return asyncio.Event()
+
+    async def wait(self, step: Wait) -> None:
+        event, timer = cast(asyncio.Event, step.signal), None
+        if step.seconds is not None:
+            timer = asyncio.get_running_loop().call_later(step.seconds, event.set)
+        await event.wait()
+        event.clear()
+        if timer is not None:
+            timer.cancel()
 
 
 class Background:
-    """Runs it in a thread, which does not keep the process alive."""
+    """Runs it in threads, which do not keep the process alive."""
 
     def start(self, work: Callable[[], None]) -> None:
         def run() -> None:
@@ -45,4 +58,12 @@ class Background:
             threading.Thread(target=run, name="contextstore", daemon=True).start()
 
     def cancel(self) -> None:
-        """Does nothing: the thread ends at its next request, as the connections are closed."""
+        """Does nothing: a thread ends at its next request, as the connections are closed."""
+
+    def new_signal(self) -> Signal:
+        return threading.Event()
+
+    def wait(self, step: Wait) -> None:
+        event = cast(threading.Event, step.signal)
+        event.wait(step.seconds)
+        event.clear()

@@ -9,12 +9,10 @@ from types import EllipsisType
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from contextstore.core.deltas import Saved, SavedForms, find_delta, snapshot
 from contextstore.core.errors import (
     Conflict,
     ContextStoreError,
     NotFound,
-    Unavailable,
     WindowNotRead,
 )
 from contextstore.core.exchange import Exchange, Request, Response, Steps, logger
@@ -141,14 +139,12 @@ class ContextCalls:
         context_id: str,
         settings: Mapping[str, Any],
         windows: WindowCache,
-        saved: SavedForms,
     ) -> None:
         self.exchange = exchange
         self.path = context_path(context_id, prefix)
         self._prefix = prefix
         self._id = context_id
         self._windows = windows
-        self._saved = saved
         self._has_read = False
         """Whether a model may be working on a window of this object."""
         self._use(settings)
@@ -205,11 +201,10 @@ class ContextCalls:
         replaces: MessageName | None = None,
         recall: bool | None = None,
         create: bool | None = None,
+        headers: Mapping[str, str] | None = None,
+        on_response: Callable[[JsonObject], None] | None = None,
     ) -> Steps[Any]:
         found = extract_messages(messages)
-        saved, size = self._saved.take(self._id, found[0]), 0
-        if len(found) == 1 and (saved or found[0].get("open") is True):
-            found[0], size = snapshot(found[0])
         body = {"message": found[0]} if len(found) == 1 else {"messages": found}
         options = {
             "window_version": None if window is None else window.version,
@@ -226,17 +221,13 @@ class ContextCalls:
             "format": format,
             "recall": None if recall is None else str(recall).lower(),
         }
-        response = None
-        is_plain = key is None and _given(options).keys() <= {"window_version"}
-        if size and saved and saved.format == format and is_plain:
-            response = yield from self._send_delta(saved, found[0], _given(options))
-        if response is None:
-            body |= _given({**options, "parent": parent, "replaces": replaces})
-            send = partial(self._send, "POST", "/messages", query=query, key=key or new_key())
-            response = yield from self._with_settings(send, body, is_needed=read is not None)
-        result = response.json()
-        if size and found[0].get("open") is True:
-            self._saved.put(self._id, Saved(found[0], format, result["version"]), size)
+        body |= _given({**options, "parent": parent, "replaces": replaces})
+        send = partial(
+            self.send, "POST", "/messages", query=query, key=key or new_key(), headers=headers
+        )
+        result = (yield from self._with_settings(send, body, is_needed=read is not None)).json()
+        if on_response is not None:
+            on_response(result)
         return result
 
     def _with_settings(
@@ -257,20 +248,6 @@ class ContextCalls:
             settings["default_metadata"] = settings.pop("metadata")
         return (yield from send(body={**body, **name, "settings": settings}))
 
-    def _send_delta(
-        self, saved: Saved, form: Mapping[str, Any], options: Mapping[str, Any]
-    ) -> Steps[Response | None]:
-        """Save a message by its new text. None if it must be appended whole."""
-        delta = find_delta(saved, form)
-        if delta is None:
-            return None
-        try:
-            return (yield from self._send("POST", "/deltas", body={**delta, **options}))
-        except Unavailable:
-            raise
-        except ContextStoreError:
-            return None  # The whole message needs no base, or gets the right error.
-
     def window(
         self,
         read: WindowRead,
@@ -290,10 +267,10 @@ class ContextCalls:
             "base": held and held.base,
         }
         if at_version is None:
-            send = partial(self._send, "POST", "/context", query=query)
+            send = partial(self.send, "POST", "/context", query=query)
             response = yield from self._with_settings(send, {}, is_needed=True)
         else:
-            response = yield from self._send("GET", "/context", query=query)
+            response = yield from self.send("GET", "/context", query=query)
         return self._window(read, held, response.json())
 
     def _window(
@@ -306,7 +283,7 @@ class ContextCalls:
         body = self._windows.complete(read.key(self.path), held, with_bytes(patch, read.format))
         window, self._has_read = Window(body, appended), True
         for warning in body.get("warnings", ()):
-            _warn_once(warning)
+            warn_once(warning)
         if window.over_budget:
             logger.warning(
                 "The window of %s has %d tokens, but a budget of %d (%s). Shorten the messages "
@@ -320,7 +297,7 @@ class ContextCalls:
 
     def report_usage(self, usage: Any, window: Window | None) -> Steps[None]:
         used = {} if window is None else {"used_tokens": window.used_tokens}
-        yield from self._send("POST", "/usage", body={"usage": usage, **used}, key=new_key())
+        yield from self.send("POST", "/usage", body={"usage": usage, **used}, key=new_key())
 
     def page(
         self,
@@ -336,7 +313,7 @@ class ContextCalls:
         cursors = {"before_seq": before_seq, "after_seq": after_seq}
         path = "/messages" if _given(cursors) else "/tail"
         try:
-            response = yield from self._send(
+            response = yield from self.send(
                 "GET",
                 path,
                 query={
@@ -355,12 +332,12 @@ class ContextCalls:
         return parse_page(with_bytes(response.json(), format))
 
     def info(self) -> Steps[ContextInfo]:
-        response = yield from self._send("GET")
+        response = yield from self.send("GET")
         return parse_info(response.json(), self._prefix)
 
     def update(self, settings: Mapping[str, Any]) -> Steps[ContextInfo]:
         others = {name: value for name, value in settings.items() if name != "metadata"}
-        response = yield from self._send("PUT", body=others, key=new_key())
+        response = yield from self.send("PUT", body=others, key=new_key())
         # Otherwise the next call would override the new values with its old ones.
         stale = {*others, *(["model_family"] if "model" in others else [])}
         self._use({name: each for name, each in self.settings.items() if name not in stale})
@@ -388,12 +365,12 @@ class ContextCalls:
             "replace_system": replace_system or None,
         }
         body = {"replacement": extract_messages(given) if given else [], **_given(options)}
-        response = yield from self._send("POST", "/compact", body=body, key=key or new_key())
+        response = yield from self.send("POST", "/compact", body=body, key=key or new_key())
         return int(response.json()["version"])
 
     def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
         """`options` are the fields of the request."""
-        response = yield from self._send("PUT", "/branch", body=_given(options), key=new_key())
+        response = yield from self.send("PUT", "/branch", body=_given(options), key=new_key())
         return parse_info(response.json(), self._prefix)
 
     def fork(
@@ -401,7 +378,7 @@ class ContextCalls:
     ) -> Steps[str]:
         name = {"prefix": self._prefix or None} if id is None else {"id": self._prefix + id}
         body = _given({"seq": seq, "metadata": metadata, **name})
-        response = yield from self._send("POST", "/fork", body=body, key=new_key())
+        response = yield from self.send("POST", "/fork", body=body, key=new_key())
         return parse_info(response.json(), self._prefix).id
 
     def preview_policy(self, settings: Mapping[str, Any]) -> Steps[PolicyPreview]:
@@ -422,17 +399,17 @@ class ContextCalls:
         self, message: int | str, patch: Mapping[str, Any]
     ) -> Steps[dict[str, Any]]:
         path = f"{_message_path(message)}/metadata"
-        response = yield from self._send("PATCH", path, body={"metadata": patch}, key=new_key())
+        response = yield from self.send("PATCH", path, body={"metadata": patch}, key=new_key())
         return dict(response.json()["metadata"])
 
     def file(self, reference: str) -> Steps[File]:
         sha256 = reference.rpartition("/")[2]
-        response = yield from self._send("GET", f"/files/{quote(sha256, safe='')}")
+        response = yield from self.send("GET", f"/files/{quote(sha256, safe='')}")
         return File(response.body, response.headers["Content-Type"], sha256)
 
     def pin(self, seq: int, is_pinned: bool) -> Steps[int]:
         method = "PUT" if is_pinned else "DELETE"
-        response = yield from self._send(method, f"/messages/{seq}/pin")
+        response = yield from self.send(method, f"/messages/{seq}/pin")
         return int(response.json()["version"])
 
     def hide(self, message: MessageName, is_hidden: bool) -> Steps[int]:
@@ -440,19 +417,16 @@ class ContextCalls:
             found = yield from self.get(_message_path(message), {"media": "reference"})
             message = found.json()["seq"]
         method = "PUT" if is_hidden else "DELETE"
-        response = yield from self._send(method, f"/messages/{message}/hidden")
+        response = yield from self.send(method, f"/messages/{message}/hidden")
         return int(response.json()["version"])
 
     def clear(self, through: MessageName | None) -> Steps[int]:
-        response = yield from self._send(
-            "PUT", "/cleared", body={"through": through}, key=new_key()
-        )
+        response = yield from self.send("PUT", "/cleared", body={"through": through}, key=new_key())
         return int(response.json()["version"])
 
     def erase_message(self, message: int | str) -> Steps[Erased]:
-        response = yield from self._send("DELETE", _message_path(message))
+        response = yield from self.send("DELETE", _message_path(message))
         self._windows.forget(self.path)
-        self._saved.forget(self._id)
         body = response.json()
         forks = [
             id.removeprefix(self._prefix) for id in body["forks"] if id.startswith(self._prefix)
@@ -464,34 +438,23 @@ class ContextCalls:
     def delete(self, purge: bool) -> Steps[None]:
         """Delete the context. One that does not exist is deleted already."""
         try:
-            yield from self._send("DELETE", query={"purge": "true" if purge else None})
+            yield from self.send("DELETE", query={"purge": "true" if purge else None})
         except NotFound:
             pass
         self._has_read = False
         self._windows.forget(self.path)
-        self._saved.forget(self._id)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
-        return self._send("GET", path, query=query)
+        return self.send("GET", path, query=query)
 
-    def claim(self, key: str, owner: str) -> Steps[bool]:
-        """Use an idempotency key for `owner`. Returns False if another one has the key. The owner
-        is a field of the metadata that never existed, and is removed."""
-        return (yield from _is_free(self._merge({owner: None}, key)))
+    def stop(self) -> Steps[int]:
+        return int((yield from self.send("POST", "/stop")).json()["stopped"])
 
-    def is_claimed(self, key: str) -> Steps[bool]:
-        """Whether an idempotency key was used. Appends nothing, as the context has messages."""
-        body = {"message": {"role": "user", "content": "?"}, "if_seq": 0}
-        try:
-            return not (yield from _is_free(self._send("POST", "/messages", body=body, key=key)))
-        except Conflict:
-            return False
-
-    def _merge(self, metadata: Mapping[str, Any], key: str | None = None) -> Steps[Response]:
+    def _merge(self, metadata: Mapping[str, Any]) -> Steps[Response]:
         body = {"metadata": metadata}
-        return self._send("PATCH", "/metadata", body=body, key=key or new_key())
+        return self.send("PATCH", "/metadata", body=body, key=new_key())
 
-    def _send(
+    def send(
         self,
         method: str,
         path: str = "",
@@ -499,16 +462,18 @@ class ContextCalls:
         body: Mapping[str, Any] | None = None,
         query: Mapping[str, Any] | None = None,
         key: str | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> Steps[Response]:
+        """Send a request to `path` below the context's own."""
         given = _given(query or {})
         path = self.path + path + ("?" + urlencode(given) if given else "")
         return self.exchange.send(
-            Request(method, path, None if body is None else encode(body), key)
+            Request(method, path, None if body is None else encode(body), key, headers=headers)
         )
 
 
 @lru_cache(maxsize=100)
-def _warn_once(text: str) -> None:
+def warn_once(text: str) -> None:
     logger.warning("%s", text)
 
 
@@ -517,17 +482,6 @@ def _message_path(message: int | str) -> str:
     if isinstance(message, str):
         return "/messages/by-id/" + quote(message, safe="").replace(".", "%2E")
     return f"/messages/{message}"
-
-
-def _is_free(request: Steps[Response]) -> Steps[bool]:
-    """Send a request. Returns False if another one has used its key."""
-    try:
-        yield from request
-    except Conflict as error:
-        if error.code != "idempotency_conflict":
-            raise
-        return False
-    return True
 
 
 def key_info(exchange: Exchange) -> Steps[KeyInfo]:

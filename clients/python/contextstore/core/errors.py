@@ -65,6 +65,11 @@ class Deleted(Conflict):
     """The context was deleted. `update()` restores it."""
 
 
+class Stopped(Conflict):
+    """Somebody has stopped the answer. The turn's `with` block catches this error, and keeps the
+    text so far."""
+
+
 class TurnTaken(Conflict):
     """Another worker has continued this turn. Begin it again to get the answer."""
 

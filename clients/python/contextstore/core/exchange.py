@@ -12,9 +12,9 @@ import json
 import logging
 import random
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from contextstore.core.errors import ContextStoreError, ServerError, Unavailable, parse_error
@@ -43,6 +43,8 @@ class Request:
     body: bytes | None = None
     key: str | None = None
     content_type: str = "application/json"
+    headers: Mapping[str, str] | None = None
+    """Further headers."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +54,7 @@ class Send:
     method: str
     url: str
     headers: Mapping[str, str]
-    body: bytes | None
+    body: "bytes | Iterator[bytes] | AsyncIterator[bytes] | None"
 
 
 @dataclass(frozen=True)
@@ -75,6 +77,30 @@ class Pause:
     """Wait. There is no outcome."""
 
     seconds: float
+
+
+class Signal(Protocol):
+    """An `Event` of asyncio or of threading, for which one task or thread waits."""
+
+    def set(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class Wait:
+    """Wait until a signal is set or the time is over, and clear it. There is no outcome."""
+
+    signal: Signal
+    seconds: float | None = None
+
+
+@dataclass(frozen=True)
+class Upload:
+    """Send a POST whose body is written as it comes: each result of `next_chunk`, until an empty
+    one. The outcome is a `Response` or `Lost`."""
+
+    url: str
+    headers: Mapping[str, str]
+    next_chunk: "Callable[[], Steps[bytes]]"
 
 
 @dataclass(frozen=True)
@@ -101,7 +127,9 @@ class Lost:
     reason: str
 
 
-Steps: TypeAlias = Generator[Send | Probe | Spawn | Pause, Response | Lost | None, T]
+Steps: TypeAlias = Generator[
+    Send | Upload | Probe | Spawn | Pause | Wait, Response | Lost | None, T
+]
 
 
 @dataclass
@@ -169,7 +197,7 @@ class Exchange:
 
     def send(self, request: Request) -> Steps[Response]:
         """A successful response. Raises a `ContextStoreError`."""
-        headers = self.headers
+        headers = {**self.headers, **request.headers} if request.headers else self.headers
         if request.body is not None:
             headers = {**headers, "Content-Type": request.content_type}
         if request.key is not None:
@@ -204,6 +232,11 @@ class Exchange:
             except Unavailable as error:
                 error.key = request.key
                 raise
+
+    def leader_url(self, path: str) -> str | None:
+        """The URL of the node that leads the context in `path`, if the map has it."""
+        leader = self._map.leader(_context_in_path(path))
+        return leader.url if leader else None
 
     def _spare(self) -> Node | None:
         """A node of the map, while the given URL does not respond."""

@@ -1,15 +1,14 @@
 """A live stream of messages over Server-Sent Events, without I/O."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from copy import deepcopy
 from typing import Any
 from urllib.parse import quote
 
-from contextstore.core.deltas import apply_changes
 from contextstore.core.errors import Unavailable, parse_error
 from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Send
-from contextstore.core.messages import with_bytes
+from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
 """Number of grown messages whose revisions a stream remembers. A node repeats at most 100."""
@@ -44,6 +43,7 @@ class Follower:
         self._exchange = exchange
         self._path = path
         self._node = 0
+        self._is_first, self._is_direct = True, False
         self._retries = RetryBudget(exchange.nodes, exchange.retry_s)
         self._cursor = after_seq
         """The highest seq that the app has."""
@@ -71,7 +71,10 @@ class Follower:
         self._lines = Lines()
         self._node = self._exchange.nodes.current
         query = f"cursor={self._cursor}&format={quote(self._format)}&media={quote(self._media)}"
-        url = f"{self._exchange.nodes.urls[self._node]}{self._path}/stream?{query}"
+        # The leader has live text first. If that connection fails, any node will do.
+        leader = self._exchange.leader_url(self._path) if self._is_first else None
+        self._is_first, self._is_direct = False, leader is not None
+        url = f"{leader or self._exchange.nodes.urls[self._node]}{self._path}/stream?{query}"
         headers = {**self._exchange.headers, "Accept": "text/event-stream"}
         return Send("GET", url, headers, None)
 
@@ -82,10 +85,12 @@ class Follower:
             if event in ("message", "delta"):
                 data = json.loads(text)
                 if event == "delta":
-                    apply_changes(self._newest, deepcopy(data["changes"]))
+                    _apply_changes(self._newest, deepcopy(data["changes"]))
                 else:
                     self._newest = data
-                if self._advance(data["seq"], data.get("revision", 0)):
+                # Live text is not saved yet, so it comes without a new revision.
+                is_live = "live" in self._newest and data.get("changes") != []
+                if self._advance(data["seq"], data.get("revision", 0)) or is_live:
                     if event == "delta" and self._on_delta is not None:
                         self._on_delta(data)
                     message = with_bytes(deepcopy(self._newest), self._format)
@@ -134,7 +139,7 @@ class Follower:
     def pause_s(self, outcome: Response | Lost) -> float:
         """The time until the next connection, after the end of one. Raises a `ContextStoreError` if
         a further one would not help."""
-        if self.is_behind or self.is_over:
+        if self.is_behind or self.is_over or self._is_direct:
             return 0.0
         if isinstance(outcome, Response) and outcome.status != 200:
             request_id = outcome.headers.get("X-Request-Id", "")
@@ -149,8 +154,19 @@ class Follower:
         return self._retries.after(self._node, outcome)
 
 
+def _apply_changes(data: JsonObject, changes: Iterable[JsonObject]) -> None:
+    """Change the data of a stream's last message as a `delta` event says."""
+    for change in changes:
+        *path, name = change["path"]
+        holder = data
+        for step in path:
+            holder = holder[step]
+        holder[name] = holder[name] + change["text"] if "text" in change else change["value"]
+
+
 class Lines:
-    """Parses server-sent events (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
+    """Parses server-sent events
+    (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
 
     def __init__(self) -> None:
         self._rest = bytearray()

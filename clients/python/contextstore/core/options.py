@@ -2,10 +2,9 @@
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TypeAlias
 
-from contextstore.core.deltas import SavedForms
 from contextstore.core.exchange import Exchange, Nodes
 from contextstore.core.windows import WindowCache
 
@@ -29,7 +28,6 @@ class Shared:
     windows: WindowCache
     prefix: str
     """What the client adds before each id that it sends, and removes from those that it returns."""
-    saved: SavedForms = field(default_factory=SavedForms)
 
 
 def shared(
@@ -62,9 +60,9 @@ def shared(
     )
 
 
-def timeout_for(timeout: Timeout, body: bytes | None) -> Timeout:
+def timeout_for(timeout: Timeout, body: object) -> Timeout:
     """The timeouts of a request: one more second for each MiB, as nodes store files slowly."""
-    if body is None or not (more_s := len(body) >> 20):
+    if not isinstance(body, bytes) or not (more_s := len(body) >> 20):
         return timeout
     connect_s, read_s, write_s, pool_s = timeout
     return connect_s, read_s + more_s, write_s + more_s, pool_s

@@ -3,27 +3,33 @@
 The messages of a turn have the question's id in their metadata, as other questions may come in
 between. A regenerated answer is a turn of its own, with a name that the app gives it.
 
-A worker that answers a question claims it with an idempotency key, which only one worker can use.
-Time is cut into slots of `answer_s`, counted from the turn's newest message on. To take a turn
-over, a worker claims two slots in a row. So no other worker has begun to answer for at least one
-slot. A worker that leaves uses a second key for each claim, and that slot can be claimed again.
+The worker that answers holds the turn's lease, and the others wait for its answer. Each step has an
+idempotency key, so it is stored once even if two workers believe that they have the lease.
 
 A draft is the text that the model is still writing, saved as an open message. The next append takes
 its place. A draft is no step of the turn: after a failure, the next worker answers on a new branch.
 """
 
-import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timezone
-from email.utils import parsedate_to_datetime
 from functools import partial
 from hashlib import sha256
 from typing import Any, TypeVar
 
-from contextstore.core.contexts import ContextCalls, MessageName, WindowRead
-from contextstore.core.errors import Conflict, NotFound, TurnTaken, WindowNotRead
-from contextstore.core.exchange import Pause, Steps
+from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, new_key
+from contextstore.core.drafts import Draft
+from contextstore.core.endings import ENDING, Ending, ending_for, is_final, reason_in
+from contextstore.core.errors import (
+    Conflict,
+    ContextStoreError,
+    NotFound,
+    Stopped,
+    TurnTaken,
+    Unavailable,
+    WindowNotRead,
+)
+from contextstore.core.exchange import Pause, Signal, Steps, logger
+from contextstore.core.leases import Lease
 from contextstore.core.messages import JsonObject, extract_messages, with_metadata
 from contextstore.core.responses import Appended, Window
 
@@ -36,8 +42,7 @@ MARK = "turn"
 """The field of a message's metadata with the id of the question that it answers."""
 DRAFT = "incomplete"
 """The field of a draft's metadata. It stays if the answer is interrupted."""
-SAVE_INTERVAL_S = 0.1
-"""Minimum time between two saves of a draft."""
+TAKEN = "Another worker has continued this turn. Begin it again to get the answer."
 
 
 class TurnCalls:
@@ -51,6 +56,9 @@ class TurnCalls:
         replaces: MessageName | None = None,
         regenerate: str | None = None,
         recall: bool | None = None,
+        *,
+        new_signal: Callable[[], Signal],
+        timeout_s: float,
     ) -> None:
         """`question` is a message with an id, or with `regenerate` the name of a stored message.
         `answer_s` is the longest time that a worker needs from one message to the next. `replaces`
@@ -65,6 +73,8 @@ class TurnCalls:
             raise ValueError("answer_s must be positive.")
         self.answer: str | None = None
         """The text of the answer; None while there is none."""
+        self.ending: Ending | None = None
+        """How the answer has ended, if that is known."""
         self.messages: list[dict[str, Any]] = []
         """The stored messages that follow the question in this turn."""
         self._context = context
@@ -72,10 +82,11 @@ class TurnCalls:
         self._regenerate = regenerate
         self._id = ""
         """Of the turn; known once it has begun."""
-        self._owner = uuid.uuid4().hex
-        self._answer_s = answer_s
-        self._claims: list[str] = []
-        """The keys with which this worker has claimed the turn."""
+        self._new_signal = new_signal
+        self._new_lease = partial(
+            Lease, context, new_signal=new_signal, idle_s=answer_s, timeout_s=timeout_s
+        )
+        self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
         """The write in progress. If its caller is cancelled, it may have taken effect or not."""
         self._newest: dict[str, Any] = {}
@@ -88,14 +99,11 @@ class TurnCalls:
         """Whether the question was hidden or cleared when the turn began."""
         self._must_switch = regenerate is not None
         """Whether the active branch may not be the one on which the turn goes on."""
-        self._age_s = 0.0
-        """The time since the newest message of the turn, by the server's clock."""
-        self._draft = ""
+        self._draft: Draft | None = None
         """The text that this worker has written since its last append."""
         self._window: Window | None = None
-        """The window that the draft answers."""
-        self._save_at = 0.0
-        """The earliest time for the next save of the draft."""
+        """The window that `write` got before the first word."""
+        self._finish_reason: object = None
         self._stored_draft: JsonObject | None = None
         """A draft after the newest message of the turn, as it was last read."""
         self._has_moved_on = False
@@ -108,91 +116,148 @@ class TurnCalls:
     def begin(self) -> Steps[None]:
         """Store the question, and wait while another worker answers it."""
         if isinstance(self._question, dict):
-            question_id = self._question["id"]
-            seq = (yield from self._context.append([self._question], **self._options)).seq
+            self._set_id(self._question["id"])
+            seq = yield from self._write(self._ask)
         else:
             stored = yield from _question_of(self._context, self._question)
-            question_id, seq = stored.get("id") or f"seq-{stored['seq']}", stored["seq"]
-        self._id = question_id if self._regenerate is None else f"{question_id} {self._regenerate}"
-        self._read_seq = seq - 1
-        yield from self._poll()
-        if self.answer is None and seq in self._erased:
-            raise Conflict("This question was erased. Send another one, with a new id.")
-        if self.answer is None and self._is_hidden:
+            self._set_id(stored.get("id") or f"seq-{stored['seq']}")
+            seq, self._read_seq = stored["seq"], stored["seq"] - 1
+            yield from self._poll()
+        if self.answer is None and (seq in self._erased or self._is_hidden):
+            yield from self._lease.release()
+            if seq in self._erased:
+                raise Conflict("This question was erased. Send another one, with a new id.")
             raise Conflict(
                 "This question is hidden from the model, or cleared. Call unhide or unclear first,"
                 " or send it with a new id."
             )
-        while self.answer is None and not (yield from self._write(self._is_claimed)):
-            yield Pause(POLL_INTERVAL_S)
+        while self.answer is None and not self._lease.is_held:
+            if not (yield from self._write(self._lease.acquire)):
+                yield Pause(POLL_INTERVAL_S)
             yield from self._poll()
-        if self.answer is None and self._claims != [self._key(0, 0)]:
-            yield from self._poll()  # The worker before this one may have left a draft.
         if self.answer is None and self._stored_draft and self._has_moved_on:
-            yield from self.leave()
             self.answer = answer_in([self._stored_draft])
-        if self.answer is None and (self._must_switch or self._stored_draft):
+            self.ending = self._stored_draft["metadata"].get(ENDING)
+        if self.answer is not None:
+            yield from self._lease.release()
+        elif self._must_switch or self._stored_draft:
             yield from self._context.switch_branch(head=self._newest["seq"])
 
-    def write(self, text: str, window: Window | None) -> Steps[None]:
-        """Add text to the draft, and save it unless that was done a moment ago."""
-        self._draft += text
-        self._window = window or self._window
-        clock = self._context.exchange.nodes.clock
-        if self._draft and clock() >= self._save_at:
-            yield from self._save_draft(is_open=True)
-            self._save_at = clock() + SAVE_INTERVAL_S
+    def write(self, text: str, window: Window | None, finish_reason: object) -> Steps[None]:
+        """Add text to the draft. It waits for no request."""
+        lease = self._lease
+        lease.touch()
+        if lease.error is not None:
+            raise lease.error
+        self._finish_reason = finish_reason or self._finish_reason
+        if self._draft is not None:
+            self._draft.window = window or self._draft.window
+            self._draft.add(text)
+        elif lease.is_stopped:
+            raise Stopped("The answer was stopped.")
+        elif text:
+            draft = Draft(self._context, lease, {MARK: self._id, DRAFT: True}, self._new_signal)
+            draft.window = window or self._window
+            draft.add(text)
+            self._draft = draft
+            yield from draft.begin()
+        else:
+            self._window = window or self._window
+            lease.listen(True)  # The user may stop a model that is still thinking.
 
-    def finish(self) -> Steps[None]:
-        """Append the draft as the answer, if there is one."""
-        if self._draft:
-            yield from self.append([{"role": "assistant", "content": self._draft}], self._window)
-
-    def append(self, messages: Iterable[Any], window: Window | None) -> Steps[None]:
+    def append(self, messages: Sequence[Any], window: Window | None) -> Steps[None]:
         """Append the next messages of the turn. Raises `TurnTaken` if another worker did."""
         yield from self._continue(messages, partial(self._context.append, window=window))
 
     def step(
-        self, messages: Iterable[Any], read: WindowRead, window: Window | None
+        self, messages: Sequence[Any], read: WindowRead, window: Window | None
     ) -> Steps[Window]:
         """As `append`, and get the window."""
         return self._continue(messages, partial(self._context.step, read=read, window=window))
 
-    def _continue(
-        self, messages: Iterable[Any], send: Callable[..., Steps[Written]]
-    ) -> Steps[Written]:
-        key = f"{self._name}-{self._newest['seq']}"
-        marked = [with_metadata(each, {MARK: self._id}) for each in extract_messages(messages)]
-        if self._draft:
-            marked = _as_revision(marked, self._draft_id())
-        return self._write(lambda: self._append(send(marked, key=key, create=False)))
+    def finish(self) -> Steps[None]:
+        """Append the draft as the answer, if there is one."""
+        if (draft := self._draft) is not None:
+            yield from self.append([{"role": "assistant", "content": draft.text}], draft.window)
 
-    def leave(self) -> Steps[None]:
-        """Let another worker answer. An interrupted write is repeated first, to learn which claims
-        this worker has."""
-        if self._interrupted is not None:
+    def leave(self, error: object = None) -> Steps[None]:
+        """Let another worker answer. `error` is what has interrupted this one, if anything has."""
+        try:
+            if not isinstance(error, Unavailable):  # Otherwise this would only wait again.
+                yield from self._leave(self._ending_after(error))
+        finally:
+            self._lease.drop()
+            if (draft := self._draft) is not None:
+                draft.close()
+            if isinstance(error, Stopped) and self.answer is None:
+                self.answer = draft.text if draft else ""
+            self._draft = None
+
+    def _ending_after(self, error: object) -> Ending | None:
+        if isinstance(error, Exception) and not isinstance(error, Stopped):
+            return "failed"
+        if error is not None or self._draft or self._lease.is_stopped:
+            return "stopped"  # A disconnect cancels the task, or closes the generator.
+        # The model has ended without a word, or the app will go on later, as after an approval.
+        return "failed" if self._finish_reason else None
+
+    def _leave(self, ending: Ending | None) -> Steps[None]:
+        if self._interrupted is not None:  # Its response tells whether this worker has the lease.
             with suppress(Conflict, WindowNotRead):
                 yield from self._write(self._interrupted)
-        if self._draft:
-            with suppress(Conflict, NotFound):  # It was sealed, or the context was purged.
-                yield from self._save_draft(is_open=False)
-            self._draft = ""
+        if (draft := self._draft) is not None:
+            yield from draft.settle()
+            try:
+                if ending and draft.ending is None and self._lease.is_held:
+                    yield from draft.seal(ending)
+            except Unavailable:
+                raise
+            except ContextStoreError as error:  # The release seals the text that the node has.
+                logger.warning("The end of an answer was not stored: %s", error.message)
         if self.answer is None:
-            for key in self._claims:
-                yield from self._context.claim(_release_key(key), self._owner)
+            self.ending = ending or self.ending
+        yield from self._lease.release(ending if self.answer is None else None)
 
-    def _save_draft(self, is_open: bool) -> Steps[Appended]:
-        draft = {
-            "id": self._draft_id(),
-            "role": "assistant",
-            "content": self._draft,
-            "metadata": {MARK: self._id, DRAFT: True},
-            "open": is_open,
-        }
-        return self._context.append([draft], window=self._window, create=False)
+    def _set_id(self, question_id: str) -> None:
+        self._id = question_id if self._regenerate is None else f"{question_id} {self._regenerate}"
+        self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
-    def _draft_id(self) -> str:
-        return f"answer-{self._owner}-{self._newest['seq']}"
+    def _extras(self, response: JsonObject) -> dict[str, Any]:
+        """The options with which an append also takes the lease and returns the stored messages.
+        They are headers, because a node of 0.2 would refuse an unknown field."""
+        headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
+        return {"headers": headers, "on_response": response.update}
+
+    def _ask(self) -> Steps[int]:
+        response: JsonObject = {}
+        options = {**self._options, **self._extras(response)}
+        seq = (yield from self._context.append([self._question], **options)).seq
+        self._read_seq = max(self._read_seq, seq - 1)
+        if response.get("lease", "lost") != "lost":
+            yield from self._lease.hold()
+        yield from self._poll(response.get("page"))
+        return seq
+
+    def _continue(
+        self, given: Sequence[Any], send: Callable[..., Steps[Written]]
+    ) -> Steps[Written]:
+        messages = [with_metadata(each, {MARK: self._id}) for each in extract_messages(given)]
+        if is_last := is_final(messages[-1]):
+            ending = ending_for(reason_in(given[-1]) or self._finish_reason)
+            messages[-1] = with_metadata(messages[-1], {ENDING: ending})
+        self._lease.touch()
+        self._lease.listen(False)
+        if self._draft is not None:
+            yield from self._draft.settle()
+        keyed = partial(send, key=f"{self._name}-{self._newest['seq']}", create=False)
+        result = yield from self._write(lambda: self._append(messages, keyed, is_last))
+        if self.answer is not None:
+            yield from self._lease.release()
+        elif self._lease.is_stopped:
+            raise Stopped("The answer was stopped.")
+        elif is_last:  # The node has released the lease, but the model has more to say.
+            yield from self._lease.acquire()
+        return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
         """Take steps that are safe to repeat."""
@@ -205,72 +270,87 @@ class TurnCalls:
         self._interrupted = None
         return result
 
-    def _append(self, steps: Steps[Written]) -> Steps[Written]:
+    def _append(
+        self, messages: list[JsonObject], send: Callable[..., Steps[Written]], is_last: bool
+    ) -> Steps[Written]:
+        draft = self._draft
+        if draft and draft.ending == "stopped":
+            raise Stopped("The answer was stopped.")
+        if self.answer is None and (self._lease.may_be_lost or (draft and draft.ending)):
+            yield from self._take_back()
+        is_revision = draft is not None and draft.ending is None
+        sent = _as_revision(messages, draft.id) if draft and is_revision else messages
+        response: JsonObject = {}
         try:
-            result = yield from steps
+            result = yield from send(sent, **self._extras(response))
         except WindowNotRead:
-            yield from self._note_appended()
+            yield from self._note_appended(response, is_last)
             raise
         except Conflict as error:
             if error.code != "idempotency_conflict":
                 raise
+            if draft and is_revision and draft.id in error.details.get("ids", ()):
+                yield from draft.check()
+                draft.ending = draft.ending or "abandoned"
+                return (yield from self._append(messages, send, is_last))
             raise TurnTaken(
-                "Another worker has continued this turn. Begin it again to get the answer.",
+                TAKEN,
                 code=error.code,
                 status=error.status,
                 details=error.details,
                 request_id=error.request_id,
             ) from error
-        appended = result.appended if isinstance(result, Window) else result
-        if appended is not None and appended.seq in self._erased:
+        yield from self._note_appended(response, is_last)
+        if response["seq"] in self._erased:
             # The server takes each append with this key for a retry, so the turn cannot go on.
             raise Conflict("The answer to this question was erased. Use regenerate for another.")
-        yield from self._note_appended()
         return result
 
-    def _note_appended(self) -> Steps[None]:
-        self._draft, self._window, self._save_at = "", None, 0.0
+    def _take_back(self) -> Steps[None]:
+        """Go on after the node may have taken this worker for dead. What it has then marked as
+        abandoned stays on a branch of its own, so a finished answer is still stored whole."""
+        newest, draft = self._newest["seq"], self._draft
+        is_acquired = yield from self._lease.acquire()
         yield from self._poll()
-        self._claims = [self._key(0, 0)]
+        if not is_acquired or self._newest["seq"] != newest:
+            yield from self._lease.release()
+            raise TurnTaken(TAKEN)
+        stored = self._stored_draft
+        if stored is None or ENDING not in stored["metadata"]:
+            return
+        if draft and stored.get("id") == draft.id and stored["metadata"][ENDING] == "stopped":
+            draft.ending = "stopped"
+            raise Stopped("The answer was stopped.")
+        if self._has_moved_on:
+            raise TurnTaken("This answer was taken for abandoned, and the chat has gone on since.")
+        yield from self._context.switch_branch(head=newest)
+        if draft is not None:
+            draft.ending = "abandoned"
 
-    def _is_claimed(self) -> Steps[bool]:
-        """Try to become the worker that answers."""
-        slot = int(self._age_s / self._answer_s)
-        if slot == 0:
-            # After the first message of a tool loop its worker is at work.
-            return (yield from self._claim(0, is_taken=bool(self.messages)))
-        return (yield from self._claim(slot - 1)) and (yield from self._claim(slot))
+    def _note_appended(self, response: JsonObject, is_last: bool) -> Steps[None]:
+        self._lease.is_stopped |= response.get("lease") == "stopped"
+        yield from self._poll(response.get("page"))
+        self._draft = self._window = self._finish_reason = None
+        if is_last:
+            self._lease.drop()
 
-    def _claim(self, slot: int, is_taken: bool = False) -> Steps[bool]:
-        key, attempt = self._key(slot, 0), 0
-        while is_taken or not (yield from self._context.claim(key, self._owner)):
-            if not (yield from self._context.is_claimed(_release_key(key))):
-                return False
-            is_taken, attempt = False, attempt + 1
-            key = self._key(slot, attempt)
-        self._claims.append(key)
-        return True
-
-    def _key(self, slot: int, attempt: int) -> str:
-        return f"{self._name}-{self._newest['seq']}-{slot}-{attempt}"
-
-    def _poll(self) -> Steps[None]:
-        """Read the messages since the last poll, and a draft again, as it may have changed."""
+    def _poll(self, page: JsonObject | None = None) -> Steps[None]:
+        """Read the messages since the last poll, and a draft again, as it may have changed. `page`
+        saves the first request."""
         if self._stored_draft:
             self._read_seq = self._stored_draft["seq"] - 1
         self._stored_draft, self._has_moved_on = None, False
         while True:
-            page = yield from self._context.get(
-                "/messages", {"after_seq": self._read_seq, "limit": PAGE, "branch": "all"}
-            )
-            body = page.json()
+            query = {"after_seq": self._read_seq, "limit": PAGE, "branch": "all"}
+            body, page = page or (yield from self._context.get("/messages", query)).json(), None
             own = [each for each in body["messages"] if each["metadata"].get(MARK) == self._id]
             self._erased.update(each["seq"] for each in body["messages"] if each.get("erased"))
             if not self._newest:
                 self._newest = body["messages"][0]
                 self._is_hidden = bool(self._newest.get("hidden"))
             for each in body["messages"]:
-                self._note(each)
+                if each["seq"] > self._newest["seq"]:
+                    self._note(each)
             later = [each for each in body["messages"] if each["seq"] > self._newest["seq"]]
             if body["head_seq"] < body["last_seq"] or any("parent" in each for each in later):
                 self._must_switch = True
@@ -278,20 +358,28 @@ class TurnCalls:
                 self._read_seq = body["messages"][-1]["seq"]
             if body["next"] is None or (self.answer is not None and not own):
                 break
-        self._age_s = _seconds_between(self._newest["inserted_at"], page.headers.get("Date"))
+        self._lease.seq = self._newest["seq"]
 
     def _note(self, message: JsonObject) -> None:
         """Take in the next message of the context."""
-        if message["metadata"].get(MARK) != self._id:
-            parent = message.get("parent", message["seq"] - 1)
-            if self._stored_draft and parent == self._stored_draft["seq"]:
-                self._has_moved_on = True
-        elif message["metadata"].get(DRAFT):
-            self._stored_draft, self._has_moved_on = message, False
-        else:
+        metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
+        is_own = metadata.get(MARK) == self._id
+        if is_own and not metadata.get(DRAFT):
             self.messages.append(message)
             self._newest, self._stored_draft = message, None
-            self.answer = answer_in(self.messages)
+            self.answer, self.ending = answer_in(self.messages), metadata.get(ENDING)
+        elif is_own or (parent == self._newest["seq"] and _is_empty_answer(message)):
+            self._stored_draft, self._has_moved_on = message, False
+        elif self._stored_draft and parent == self._stored_draft["seq"]:
+            if _is_empty_answer(self._stored_draft):
+                self._stored_draft = None  # No window has it, so the answer can follow later.
+            else:
+                self._has_moved_on = True
+
+
+def _is_empty_answer(message: JsonObject) -> bool:
+    """Whether a message only says that a turn was interrupted while it had no draft."""
+    return ENDING in message["metadata"] and message["parts"] == [{"type": "text", "text": ""}]
 
 
 def _question_of(context: ContextCalls, name: MessageName) -> Steps[JsonObject]:
@@ -322,11 +410,6 @@ def _as_revision(messages: list[JsonObject], id: str) -> list[JsonObject]:
     return [{**first, "id": id}, *others]
 
 
-def _release_key(key: str) -> str:
-    """The key that says that the worker with this claim has left."""
-    return f"{key}-left"
-
-
 def answer_in(messages: Iterable[Mapping[str, Any]]) -> str | None:
     """The text that the model wrote after its last tool call. None if it has more to say."""
     texts: list[str] | None = None
@@ -347,11 +430,3 @@ def _is_tool(part: Mapping[str, Any]) -> bool:
     """Whether a part is a tool call or its result."""
     kind: str = part["type"]
     return kind.startswith(("tool_", "tool-", "dynamic-tool"))
-
-
-def _seconds_between(earlier: str, later: str | None) -> float:
-    """From a time of a message to a `Date` header; 0 without one."""
-    if later is None:
-        return 0.0
-    begin = datetime.strptime(earlier, "%Y-%m-%dT%H:%M:%S.%fZ").replace(tzinfo=timezone.utc)
-    return max(0.0, (parsedate_to_datetime(later) - begin).total_seconds())

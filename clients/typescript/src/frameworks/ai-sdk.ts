@@ -10,6 +10,7 @@
 
 import {
   convertToModelMessages,
+  createUIMessageStream,
   createUIMessageStreamResponse,
   generateId,
   getToolName,
@@ -23,28 +24,34 @@ import {
 } from "ai";
 import type { Message } from "../api.js";
 import type { Context } from "../context.js";
+import { unfinished } from "../draft.js";
 import { Conflict, ContextStoreError, NotFound, TooLarge } from "../errors.js";
+import { newKey } from "../exchange.js";
+import { Lease } from "../lease.js";
 import { checkOptions } from "../options.js";
 import { BadRequest, continued, parseQuestion } from "./browser.js";
 import { withCall } from "./calls.js";
-import { endAnswers, MARK, STORED, unfinished, unlessEnded, without, WRITER } from "./forms.js";
+import {
+  endAnswers,
+  ENDING,
+  lastCalls,
+  markOf,
+  storable,
+  STORED,
+  UNFINISHED,
+  unlessEnded,
+  without,
+  WRITER,
+} from "./forms.js";
 import { HIDDEN, isSaid, storeQuestion } from "./questions.js";
-import { chunksBetween } from "./replay.js";
+import { replayed } from "./resume.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { AnswerWriter, type Begun } from "./writer.js";
 
 export { load, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
+export { resume } from "./resume.js";
 export { type WindowHooks, withWindow } from "./steps.js";
 
-/** An answer that did not grow for this time has lost its writer. */
-const ABANDONED_MS = 120_000;
-/**
- * A page may have been made just before its answer was complete, so it gets all of it for this
- * time.
- */
-const COMPLETED_MS = 60_000;
-/** Number of the newest messages among which `resume` looks for an answer. */
-const RESUMED_MAX = 10;
 /** How often an answer tries to go on while the saves of another one change the version. */
 const ATTEMPTS_MAX = 10;
 
@@ -145,18 +152,17 @@ export async function respond<TOOLS extends ToolSet = {}>(
   if (begun instanceof Response) return begun;
   const { answer, window } = begun;
   const writer = new AnswerWriter(chat, begun, tools);
-  const stopping = new AbortController();
   let asked: AskedModel;
   try {
     asked = await ask({
       messages: await convertToModelMessages(window.messages, { tools }),
       ...(tools && { tools }),
       allowSystemInMessages: true,
-      abortSignal: stopping.signal,
+      abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),
     });
   } catch (error) {
-    await writer.finish().catch(unlessEnded); // So the next try need not wait for this one.
+    await writer.finish("failed").catch(unlessEnded); // So the next try need not wait for this one.
     throw error;
   }
   const chunks = toUIMessageStream({
@@ -165,15 +171,11 @@ export async function respond<TOOLS extends ToolSet = {}>(
     originalMessages: [answer],
     generateMessageId: () => answer.id,
   });
-  const [shown, kept] = chunks.tee();
-  const saved = writer.save(kept).catch((error) => {
-    unlessEnded(error);
-    stopping.abort();
+  // The answer goes on if the page is closed. Its stream ends when all of it is stored.
+  const stream = createUIMessageStream({
+    execute: ({ writer: page }) => writer.write(chunks, page.write),
   });
-  saved.catch((error) => console.error("contextstore: an answer was not stored.", error));
-  // The page gets the end of the answer when all of it is stored.
-  const stored = new TransformStream<UIMessageChunk>({ flush: () => saved });
-  return createUIMessageStreamResponse({ stream: shown.pipeThrough(stored) });
+  return createUIMessageStreamResponse({ stream });
 }
 
 type AskedModel = Pick<Parameters<typeof toUIMessageStream>[0], "stream">;
@@ -189,7 +191,15 @@ async function begin(
     throw new BadRequest("A message needs an id and parts.");
   }
   if (message.role === "assistant") return beginAgain(chat, message, tools);
-  const question = without(parseQuestion(message), MARK, WRITER, STORED, "turn", "marker");
+  const question = without(
+    parseQuestion(message),
+    UNFINISHED,
+    ENDING,
+    ...WRITER,
+    STORED,
+    "turn",
+    "marker",
+  );
   const isAgain = trigger === "regenerate-message";
   const seq = await storeQuestion(chat, question, {
     isAgain,
@@ -207,7 +217,7 @@ async function begin(
     .slice(0, asked < 0 ? undefined : asked)
     .filter(({ role }) => role === "assistant")
     .at(-1);
-  if (!isAgain && (asked >= 0 || (last && !isFailed(last)))) return replayed(chat, last);
+  if (!isAgain && (asked >= 0 || (last && !isUseless(last)))) return replayed(chat, last);
   if (stored.hidden) throw new Conflict(HIDDEN);
   const { last_seq: ifSeq } = page;
   const old = following.find(isSaid);
@@ -220,8 +230,13 @@ async function begin(
     }
     const window = await chat.window("ai-sdk");
     // Before the model is asked: of two equal requests, one fails here.
-    const { token_estimate } = await chat.append(unfinished(answer), { window, parent, ifSeq });
-    return { answer, window, tokens: token_estimate };
+    const lease = new Lease(chat, newKey());
+    const appended = await chat.append(unfinished(storable(answer), lease), {
+      window,
+      parent,
+      ifSeq,
+    });
+    return { answer, appended, lease, window };
   } catch (error) {
     unlessEnded(error);
     const [other] = (await chat.page({ afterSeq: ifSeq, limit: 1, media: "reference" })).messages;
@@ -246,17 +261,18 @@ async function beginAgain(
   }
   if (page.hidden.length)
     throw new Conflict("This answer is hidden from the model. Show it first.");
-  const isWritten = (stored.metadata as any)?.[MARK];
+  const isWritten = markOf(stored, UNFINISHED);
   const runsHere = (part: any) => {
     const tool = tools?.[getToolName(part)];
     return Boolean(part.providerExecuted || (tool ? tool.execute : part.approval));
   };
   const next = isWritten ? undefined : continued(stored, sent, runsHere);
-  if (next || (!isWritten && isInterrupted(stored, sent))) {
-    const answer = next ?? stored;
+  if (next || (!isWritten && needsNextStep(stored, sent))) {
+    const answer = without(next ?? stored, ENDING, ...WRITER);
     const usage = (await chat.page(options)).messages[0]?.usage;
     try {
-      const first = unfinished(answer);
+      const lease = new Lease(chat, newKey());
+      const first = unfinished(answer, lease);
       const window = await chat.step("ai-sdk", first, { ifVersion: before.version });
       // The window has ended denied calls. The SDK must do that itself, or the page never knows.
       const decided = answer.parts
@@ -266,7 +282,8 @@ async function beginAgain(
         if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId))
           part.state = "approval-responded";
       }
-      return { answer, usage, window, tokens: window.appended.token_estimate };
+      const hadEnding = Boolean(markOf(sent, ENDING));
+      return { answer, appended: window.appended, lease, window, usage, hadEnding };
     } catch (error) {
       unlessEnded(error);
       // An earlier answer may have grown. If another request has continued this one, the next
@@ -300,86 +317,18 @@ export async function stop(chat: Context): Promise<Response> {
   return new Response(null, { status: 204 });
 }
 
-/**
- * Respond to `useChat` with `resume: true`: with the newest answer that is being written, or else
- * one that was completed a moment ago, from its beginning to its end. Without one, the response is
- * 204.
- */
-export async function resume(chat: Context): Promise<Response> {
-  const { messages } = await chat.page({ limit: RESUMED_MAX, media: "reference" });
-  const answer =
-    messages.filter((each) => each.metadata[MARK] && isCurrent(each)).at(-1) ?? messages.at(-1);
-  if (!answer || !isCurrent(answer)) return new Response(null, { status: 204 });
-  return replayed(chat, answer);
+/** Whether a repeated question gets a new answer instead of this one. */
+function isUseless({ metadata, parts }: Message): boolean {
+  const isEmpty = parts.every(({ type, text }) => type === "step-start" || text === "");
+  const ending = metadata[ENDING];
+  return !metadata[UNFINISHED] && (isEmpty || ending === "failed" || ending === "abandoned");
 }
 
-/** Respond with a stored answer up to its end, to a page that has the form `shown` of it. */
-function replayed(chat: Context, answer: Message | undefined, shown?: UIMessage): Response {
-  const end = new AbortController();
-  const chunks = replay(chat, answer, shown, end);
-  const stream = new ReadableStream<UIMessageChunk>({
-    async pull(controller) {
-      const { done, value } = await chunks.next();
-      if (done) controller.close();
-      else controller.enqueue(value);
-    },
-    cancel: () => end.abort(),
-  });
-  return createUIMessageStreamResponse({ stream });
-}
-
-async function* replay(
-  chat: Context,
-  answer: Message | undefined,
-  before: UIMessage | undefined,
-  end: AbortController,
-): AsyncGenerator<UIMessageChunk, void, undefined> {
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  try {
-    const afterSeq = answer?.parent ?? (answer?.seq ?? 0) - 1;
-    // The page gets no more of an answer that is erased, or has left the active branch.
-    const onErased = (seq: number) => seq === answer?.seq && end.abort();
-    const onBranch = ({ keep_seq }: { keep_seq: number }) => keep_seq < answer!.seq && end.abort();
-    const options = { afterSeq, signal: end.signal, onErased, onBranch };
-    const forms = answer?.role === "assistant" ? chat.follow(options) : [];
-    let isFound = false;
-    for await (const message of forms) {
-      if (message.seq !== answer?.seq) {
-        if (isFound || message.seq <= afterSeq) continue;
-        break; // Another message stands in its place.
-      }
-      isFound = true;
-      const form = without(message as unknown as UIMessage, MARK, WRITER);
-      yield* chunksBetween(before, form);
-      if (!message.metadata[MARK] || isFailed(message)) break;
-      before = form;
-      clearTimeout(timer);
-      timer = setTimeout(() => end.abort(), ABANDONED_MS);
-    }
-  } finally {
-    clearTimeout(timer);
-  }
-  yield { type: "finish" };
-}
-
-/** Whether a model has failed before its first word, or the writer of its answer has died. */
-function isFailed({ metadata, parts, inserted_at }: Message): boolean {
-  if (metadata[MARK]) return Date.now() - Date.parse(inserted_at) > ABANDONED_MS;
-  return parts.every(({ type }) => type === "step-start");
-}
-
-/** Whether an answer ends with a decision or a result, and the page has all of it. */
-function isInterrupted(stored: UIMessage, sent: UIMessage): boolean {
-  const said = ({ parts }: UIMessage) => parts.filter((part) => part?.type !== "step-start");
-  const last = said(stored).at(-1);
-  const isEnded = last && isToolUIPart(last) && /^(output-|approval-responded)/.test(last.state);
-  const shown: any = said(sent).at(-1);
-  return Boolean(isEnded && shown?.toolCallId === last.toolCallId && shown.state === last.state);
-}
-
-function isCurrent({ metadata, parts, inserted_at }: Message): boolean {
-  const ageMs = Date.now() - Date.parse(inserted_at);
-  if (metadata[MARK]) return ageMs < ABANDONED_MS;
-  // Only answers of the AI SDK begin with this part.
-  return parts[0]?.type === "step-start" && ageMs < COMPLETED_MS;
+/** Whether an answer ends with decisions or results that the model has yet to see, as the page does. */
+function needsNextStep(stored: UIMessage, sent: UIMessage): boolean {
+  const [calls, shown] = [lastCalls(stored), lastCalls(sent)];
+  const isSettled = ({ toolCallId, state }: (typeof calls)[number]) =>
+    /^(output-|approval-responded)/.test(state) &&
+    shown.some((each) => each.toolCallId === toolCallId && each.state === state);
+  return calls.length > 0 && calls.every(isSettled);
 }

@@ -2,40 +2,30 @@
  * The forms in which messages of `useChat` are stored, with the store's marks in their metadata.
  */
 
-import { generateId, isToolUIPart, type UIMessage } from "ai";
+import { isToolUIPart, type UIMessage } from "ai";
 import type { Context } from "../context.js";
-import { findChanges, snapshot } from "../deltas.js";
 import { Conflict, NotFound } from "../errors.js";
+import { unlessUnsupported } from "../lease.js";
+
+type Part = UIMessage["parts"][number];
 
 /** The field in the metadata of a message that is still being written. */
-export const MARK = "unfinished";
-/**
- * The field with a random value of the request that writes an answer. It stays only while texts
- * grow, so no form equals an earlier one.
- */
-export const WRITER = "writer";
+export const UNFINISHED = "unfinished";
+/** The field that says how an answer has ended. */
+export const ENDING = "ending";
+/** The fields that name the request which writes an answer. Clients of 0.2 use the second. */
+export const WRITER = ["lease", "writer"];
 /** The field with the seq and the siblings of a loaded message. It is never stored. */
 export const STORED = "stored";
+/** The result of a tool call whose answer was stopped. */
+export const CANCELLED = "It was cancelled.";
 
 /** Number of the newest messages that can be open. */
 const OPEN_MAX = 101;
 
-/** An answer that is still being written. `last` is its form before, if this request wrote it. */
-export function unfinished(answer: UIMessage, last?: any): object {
-  const by = (writer: string) => {
-    const form = marked(storable(answer), { [MARK]: true, [WRITER]: writer });
-    return snapshot({ ...form, open: true }).form;
-  };
-  const grown = last && by(last.metadata[WRITER]);
-  return grown && findChanges(last, grown) ? grown : by(generateId());
-}
-
 /** A message with more metadata. */
 export function marked(message: UIMessage, marks: object): UIMessage {
-  return {
-    ...message,
-    metadata: { ...(message.metadata as object), ...marks },
-  };
+  return { ...message, metadata: { ...(message.metadata as object), ...marks } };
 }
 
 /** A message without these fields of its metadata. */
@@ -46,9 +36,42 @@ export function without(message: UIMessage, ...names: string[]): UIMessage {
   return kept.length ? { ...others, metadata: Object.fromEntries(kept) } : others;
 }
 
+/** A field of a message's metadata. */
+export function markOf({ metadata }: { metadata?: any }, name: string): any {
+  return metadata?.[name];
+}
+
+/** A stored message as a page has it. A completed answer is the same as without a store. */
+export function forPage(message: UIMessage): UIMessage {
+  return without(message, ...WRITER, ...(markOf(message, ENDING) === "completed" ? [ENDING] : []));
+}
+
 /** An answer has no part before its first word, but a stored message needs one. */
 export function storable(answer: UIMessage): UIMessage {
   return answer.parts.length ? answer : { ...answer, parts: [{ type: "step-start" }] };
+}
+
+/** The tool calls of an answer's last step. If it has any, a later request may continue it. */
+export function lastCalls({ parts }: UIMessage) {
+  const isStart = (part: Part) => part?.type === "step-start";
+  const said = parts.slice(0, parts.findLastIndex((part) => !isStart(part)) + 1);
+  return said
+    .slice(said.findLastIndex(isStart) + 1)
+    .filter((part) => typeof part?.type === "string")
+    .filter(isToolUIPart)
+    .filter((part) => !part.providerExecuted || isWaiting(part));
+}
+
+/** Whether a part is a tool call without a result. */
+export function isWaiting(part: Part): boolean {
+  return isToolUIPart(part) && !part.state?.startsWith("output-");
+}
+
+/** An answer whose calls no longer wait, so that it can be sealed. */
+export function cancelled(answer: UIMessage): UIMessage {
+  const error = { approval: undefined, state: "output-error", errorText: CANCELLED };
+  const parts = answer.parts.map((part) => (isWaiting(part) ? { ...part, ...error } : part));
+  return { ...answer, parts: parts as Part[] };
 }
 
 /** Throws an error, unless it says that an answer is sealed or that its chat is purged. */
@@ -58,32 +81,30 @@ export function unlessEnded(error: unknown): void {
 }
 
 /**
- * End the answers from `fromSeq` on that are being written, and the last message if it waits for an
- * approval. With `ifSeq`, nothing is ended once a later message exists.
+ * End the answers from `fromSeq` on that are being written, and the last message if a page could
+ * continue it. With `ifSeq`, nothing is ended once a later message exists.
  */
 export async function endAnswers(chat: Context, fromSeq = 0, ifSeq?: number): Promise<void> {
   const options = { branch: "all", format: "ai-sdk", media: "reference" } as const;
   const { messages, seqs, head_seq, last_seq } = await chat.page({ limit: OPEN_MAX, ...options });
   if (last_seq !== (ifSeq ?? last_seq)) return;
-  for (const [index, answer] of (messages as UIMessage[]).entries()) {
-    const seq = seqs[index]!;
-    if (answer.role !== "assistant" || seq < fromSeq) continue;
-    if ((answer.metadata as any)?.[MARK] || (seq === head_seq && answer.parts.some(isWaiting))) {
-      await end(chat, answer).catch(unlessEnded);
+  const end = async (answer: UIMessage, seq: number) => {
+    if (answer.role !== "assistant" || seq < fromSeq) return;
+    if (markOf(answer, UNFINISHED)) {
+      // The node asks the writer, which has more text than is saved.
+      const stopping = chat.send("POST", "/stop", { body: { seq } });
+      if (!(await stopping.catch(unlessUnsupported))) await seal(chat, answer);
+    } else if (seq === head_seq && (answer.parts.some(isWaiting) || markOf(answer, "lease"))) {
+      await seal(chat, answer);
     }
-  }
-}
-
-function isWaiting(part: UIMessage["parts"][number]): boolean {
-  return isToolUIPart(part) && !part.state.startsWith("output-");
-}
-
-/** Seal an answer. Its writer then gets `Conflict`, and stops the model. */
-async function end(chat: Context, answer: UIMessage): Promise<void> {
-  const parts = answer.parts.map((part) =>
-    isWaiting(part)
-      ? { ...part, approval: undefined, state: "output-error", errorText: "It was cancelled." }
-      : part,
+  };
+  await Promise.all(
+    messages.map((each, at) => end(each as UIMessage, seqs[at]!).catch(unlessEnded)),
   );
-  await chat.append({ ...without(answer, MARK, WRITER), parts });
+}
+
+async function seal(chat: Context, answer: UIMessage): Promise<void> {
+  const isCut = markOf(answer, UNFINISHED) || answer.parts.some(isWaiting);
+  const last = without(cancelled(answer), UNFINISHED, ...WRITER);
+  await chat.append(isCut ? marked(last, { [ENDING]: "stopped" }) : last, { create: false });
 }

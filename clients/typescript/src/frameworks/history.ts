@@ -3,7 +3,7 @@
 import type { UIMessage } from "ai";
 import type { Context, Page } from "../context.js";
 import { checkOptions } from "../options.js";
-import { marked, STORED, without, WRITER } from "./forms.js";
+import { forPage, marked, STORED } from "./forms.js";
 
 /** Number of messages that are read at once. */
 const PAGE = 500;
@@ -82,11 +82,15 @@ export async function loadTree(chat: Context, options: LoadOptions = {}): Promis
   return tree;
 }
 
-function shown({ messages, seqs, siblings, hidden }: Page<"ai-sdk">): UIMessage[] {
-  return (messages as UIMessage[]).map((message, index) => {
-    const seq = seqs[index]!;
-    const stored: Stored = { seq, ...(siblings[seq] && { siblings: siblings[seq] }) };
-    if (hidden.includes(seq)) stored.hidden = true;
-    return marked(without(message, WRITER), { [STORED]: stored });
-  });
+function shown(page: Page<"ai-sdk">): UIMessage[] {
+  return (page.messages as UIMessage[]).map((message, index) =>
+    marked(forPage(message), { [STORED]: storedField(page, page.seqs[index]!) }),
+  );
+}
+
+/** The field `stored` of a page's message. */
+export function storedField({ siblings, hidden }: Omit<Page, "messages">, seq: number): Stored {
+  const stored: Stored = { seq, ...(siblings[seq] && { siblings: siblings[seq] }) };
+  if (hidden.includes(seq)) stored.hidden = true;
+  return stored;
 }

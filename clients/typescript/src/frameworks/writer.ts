@@ -10,38 +10,59 @@ import {
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
-import type { MessageUsage } from "../api.js";
+import type { AppendResponse, MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
-import { Conflict, NotFound } from "../errors.js";
+import { Draft } from "../draft.js";
+import { type Ending, endingFor } from "../endings.js";
+import { Conflict, Unavailable } from "../errors.js";
+import { isGone, type Lease } from "../lease.js";
+import { warnOnce } from "../settings.js";
 import type { Window } from "../window.js";
 import { windowForCall, withCall } from "./calls.js";
-import { MARK, storable, unfinished, without } from "./forms.js";
+import {
+  CANCELLED,
+  cancelled,
+  ENDING,
+  isWaiting,
+  lastCalls,
+  marked,
+  storable,
+  without,
+} from "./forms.js";
+import { lastChunk } from "./replay.js";
 import type { Step, StepInput } from "./steps.js";
-import { withStep } from "./usage.js";
+import { type FinishedStep, withStep } from "./usage.js";
 
-/** Time between two saves of a growing answer. */
-const SAVE_MS = 100;
-/** An answer that did not grow for this time may have been ended. */
-const POLL_INTERVAL_MS = 1_000;
+/** How long a step waits for the chunks of the step before it, which need no network. */
+const STEP_WAIT_MS = 5_000;
 /** The field with the number of finished steps, on its way to `AnswerWriter`. */
 const STEPS = "finishedSteps";
 
 /** An answer that this request alone writes. Its beginning is stored. */
 export interface Begun {
   answer: UIMessage;
+  appended: AppendResponse;
+  lease: Lease;
+  window: Window<"ai-sdk">;
   /** What its earlier steps have used, if it goes on after an approval or a result. */
   usage?: MessageUsage;
-  window: Window<"ai-sdk">;
-  /** The size of its beginning. */
-  tokens: number;
+  /** Whether the page shows an earlier ending of it. */
+  hadEnding?: boolean;
 }
+
+type Send = (chunk: UIMessageChunk) => void;
 
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
+  private readonly draft: Draft;
+  private readonly stopping = new AbortController();
   private newest: UIMessage;
-  /** The last form that the store has. */
-  private saved: UIMessage;
-  private usage: MessageUsage | undefined;
+  /** The steps that the model's stream has finished. */
+  private readonly streamed: FinishedStep[] = [];
+  /** The SDK's own list of them, for an app that hands over only a stream of UI messages. */
+  private listed: readonly FinishedStep[] = [];
+  /** The number of steps of which `newest` has all parts. */
+  private readSteps = 0;
   private window: { version: number };
   /** The size of the answer at its beginning, and after each finished step. */
   private readonly sizes: number[];
@@ -49,20 +70,38 @@ export class AnswerWriter {
   private readonly lengths: number[];
   /** The number of `sizes` up to which the model no longer gets the answer's parts. */
   private dropped = 0;
-  /** Called when another form is stored. */
-  private onSave = () => {};
-  private state: "asking" | "saving" | "ended" = "asking";
+  /** Whether the SDK has refused a chunk, and reads no further ones. */
+  private isInvalid = false;
+  /** Called when `newest` has changed. */
+  private onForm = () => {};
 
   constructor(
     private chat: Context,
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
   ) {
-    this.newest = this.saved = begun.answer;
-    this.usage = begun.usage;
-    this.window = begun.window;
-    this.sizes = [begun.tokens];
-    this.lengths = [begun.answer.parts.length];
+    const { answer, appended, lease, window } = begun;
+    [this.newest, this.window] = [answer, window];
+    [this.sizes, this.lengths] = [[appended.token_estimate], [answer.parts.length]];
+    const draft = (this.draft = new Draft(chat, lease, storable(answer), (form) =>
+      this.append(form),
+    ));
+    draft.onEnd = () => {
+      // After any other error the user still gets the answer, and its last save may succeed.
+      if (lease.isStopped || this.isEndedByOthers) this.stopping.abort();
+    };
+    lease.hold();
+    draft.noteSaved(draft.form, appended);
+  }
+
+  /** Aborted when the answer is stopped, replaced, erased or deleted. */
+  get signal(): AbortSignal {
+    return this.stopping.signal;
+  }
+
+  private get isEndedByOthers(): boolean {
+    const { ending, error } = this.draft;
+    return ending === "stopped" || error instanceof Conflict || isGone(error);
   }
 
   /** The stream of the model. The usage in it is stored with the next form. */
@@ -70,83 +109,164 @@ export class AnswerWriter {
     return stream.pipeThrough(
       new TransformStream({
         transform: (part, controller) => {
-          if (part.type === "finish-step") this.usage = withStep(this.usage, part);
+          if (part.type === "finish-step") this.streamed.push(part);
           controller.enqueue(part);
         },
       }),
     );
   }
 
-  /** Store the forms of the answer until its end. Throws `Conflict` if it was ended. */
-  async save(stream: ReadableStream<UIMessageChunk>): Promise<void> {
-    this.state = "saving";
-    const { chat, begun } = this;
-    const finished: UIMessage[] = [];
-    let isComplete = false;
-    let wake = () => {};
-    const reading = (async () => {
-      const forms = readUIMessageStream({ message: begun.answer, stream: withSteps(stream) });
-      let steps = 0;
-      for await (const form of forms) {
-        this.newest = without(form, STEPS);
-        if (((form.metadata as any)?.[STEPS] ?? 0) > steps) {
-          steps++;
-          finished.push(this.newest);
-          wake();
-        }
-      }
-      isComplete = true;
-    })();
-    const { now, sleep } = chat.shared.exchange.runtime;
-    let last: object | undefined;
+  /**
+   * Give the same chunks to the page and to the store, so that both have the same text wherever
+   * the answer ends. It resolves when the answer is stored, and never throws.
+   */
+  async write(chunks: ReadableStream<UIMessageChunk>, show: Send): Promise<void> {
+    let kept!: ReadableStreamDefaultController<UIMessageChunk>;
+    const reading = this.readForms(new ReadableStream({ start: (each) => void (kept = each) }));
+    let { ending, error } = await this.forward(chunks, (chunk) => {
+      show(chunk);
+      // The SDK keeps a data chunk as a part, and changes it later.
+      kept.enqueue({ ...chunk });
+    });
+    kept.close();
+    await reading;
+    if (this.isInvalid) ending = "failed";
     try {
-      for (let savedAt = now(); !isComplete;) {
-        const step = finished.shift();
-        if (step || this.newest !== this.saved) {
-          const form = step ?? this.newest;
-          savedAt = now();
-          last = unfinished(this.withUsage(form), last);
-          const { token_estimate } = await this.chat.append(last, { window: this.window });
-          this.saved = form;
-          if (step) {
-            this.sizes.push(token_estimate);
-            this.lengths.push(step.parts.length);
-          }
-          this.onSave();
-        } else if (now() - savedAt > POLL_INTERVAL_MS) {
-          savedAt = now();
-          if (!(await isOpen(chat, this.saved.id))) throw new Conflict("The answer was ended.");
-        }
-        if (finished.length) continue;
-        await Promise.race([reading, sleep(SAVE_MS), new Promise<void>((done) => (wake = done))]);
+      ending = await this.finish(ending);
+    } catch (failure) {
+      console.error("contextstore: an answer was not stored.", failure);
+      [ending, error] = ["failed", { type: "error", errorText: "The answer was not stored." }];
+    }
+    // The mark comes first, because a page reads nothing after an error.
+    if (ending !== "completed" || this.begun.hadEnding) {
+      show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
+    }
+    if (ending !== "stopped") return error && show(error);
+    for (const { toolCallId } of this.newest.parts.filter(isToolUIPart).filter(isWaiting)) {
+      show({ type: "tool-output-error", toolCallId, errorText: CANCELLED });
+    }
+    show(lastChunk(ending));
+  }
+
+  /** Pass on the chunks until they end or the answer is stopped. An error is held back. */
+  private async forward(chunks: ReadableStream<UIMessageChunk>, send: Send) {
+    const { signal } = this;
+    const messageId = this.newest.id;
+    const outcome: { ending: Ending; error?: UIMessageChunk } = { ending: "completed" };
+    /** The chunks that would end the texts which are being written. */
+    const ends = new Map<string, UIMessageChunk>();
+    const pump = async () => {
+      // After a stop the rest is still read, so that the app's callbacks run.
+      for await (const chunk of chunks) {
+        if (signal.aborted) continue;
+        if (chunk.type === "finish") outcome.ending = endingFor(chunk.finishReason);
+        if (chunk.type === "abort") outcome.ending = "stopped";
+        if (chunk.type === "error") outcome.error ??= chunk;
+        else send(chunk.type === "start" ? { ...chunk, messageId } : chunk);
+        noteText(ends, chunk);
       }
-      await this.finish();
-    } finally {
-      this.state = "ended";
-      this.onSave();
+    };
+    send({ type: "start", messageId }); // A data part before it would be a message of its own.
+    await new Promise<unknown>((done) => {
+      pump().then(done, () => done((outcome.error ??= lastChunk("failed"))));
+      if (signal.aborted) done(undefined);
+      signal.addEventListener("abort", done);
+    });
+    const ending = signal.aborted ? "stopped" : outcome.error ? "failed" : outcome.ending;
+    if (ending === "stopped") ends.forEach((chunk) => send(chunk));
+    return { ...outcome, ending };
+  }
+
+  private async readForms(chunks: ReadableStream<UIMessageChunk>): Promise<void> {
+    const onError = (error: unknown) => {
+      console.error("contextstore: an answer has an invalid chunk.", error);
+      this.isInvalid = true;
+    };
+    const message = structuredClone(this.begun.answer);
+    for await (const form of readUIMessageStream({ message, stream: withSteps(chunks), onError })) {
+      this.newest = without(form, STEPS);
+      this.readSteps = (form.metadata as any)?.[STEPS] ?? 0;
+      if (form.parts.length) this.draft.update(this.newest);
+      this.onForm();
     }
   }
 
-  /** Store the last form. */
-  async finish(): Promise<void> {
-    await this.chat.append(storable(this.withUsage(this.newest)), { window: this.window });
+  /** Store the last form, and release the lease. Returns the ending that is stored. */
+  async finish(ending: Ending): Promise<Ending> {
+    const { lease } = this.begun;
+    lease.listen(false);
+    await this.draft.close();
+    try {
+      return await this.storeLast(ending);
+    } catch (error) {
+      if (isGone(error)) return "stopped";
+      if (!(error instanceof Unavailable)) await lease.release("failed");
+      throw error;
+    } finally {
+      lease.drop();
+    }
   }
 
-  private withUsage(answer: UIMessage): UIMessage {
-    return { ...answer, ...(this.usage && { usage: this.usage }) };
+  private async storeLast(ending: Ending): Promise<Ending> {
+    const { draft, newest } = this;
+    if (this.isEndedByOthers) return "stopped";
+    // After tool calls, the page may ask for the next step. The lease's id makes each such form
+    // differ from all earlier ones, which the store would take for a retry.
+    const { id } = this.begun.lease;
+    const open = ending !== "stopped" && lastCalls(newest).length > 0;
+    const form = storable(ending === "stopped" ? cancelled(newest) : newest);
+    const last = { ...marked(form, { [ENDING]: ending, ...(open && { lease: id }) }), open };
+    const headers = { "Context-Lease": id };
+    if (draft.ending) {
+      // This worker was taken for dead. Its answer takes the place of the abandoned half.
+      const position = { replaces: draft.seq, ifSeq: draft.seq };
+      await this.append({ ...last, id: `${last.id}~late` }, { headers, ...position });
+      return ending;
+    }
+    try {
+      await this.append(last, { headers });
+      return ending;
+    } catch (error) {
+      if (error instanceof Conflict) await draft.check();
+      if (!draft.ending) throw error;
+      return this.storeLast(ending);
+    }
+  }
+
+  private append(message: object, options?: object): Promise<AppendResponse> {
+    const steps = this.streamed.length ? this.streamed : this.listed;
+    const usage = steps.reduce(withStep, this.begun.usage);
+    return this.chat.post({ ...message, usage }, { window: this.window, ...options });
+  }
+
+  /** Wait until `newest` has all that precedes a step. Returns false if that does not come. */
+  private hasRead({ stepNumber, responseMessages }: Step): Promise<boolean> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(() => {
+        if (!this.signal.aborted)
+          warnOnce("A step gets no window, because respond does not get the model's stream.");
+        resolve(false);
+      }, STEP_WAIT_MS);
+      this.onForm = () => {
+        // Before the first step, the SDK runs the tools that were approved.
+        const lacksResults = !stepNumber && responseMessages.some(hasResultNotIn(this.newest));
+        if (this.readSteps < stepNumber || lacksResults) return;
+        clearTimeout(timer);
+        this.onForm = () => {};
+        resolve(true);
+      };
+      this.onForm();
+    });
   }
 
   /** The window for a step, once all that precedes the step is stored. */
   async stepInput(step: Step): Promise<StepInput> {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
-    // Before the first step, the SDK runs the tools that were approved.
-    const lacksResults = () => !stepNumber && responseMessages.some(hasResultNotIn(this.saved));
-    while (this.state === "saving" && (this.sizes.length <= stepNumber || lacksResults())) {
-      await new Promise<void>((done) => (this.onSave = done));
-    }
-    const isStored = this.sizes.length > stepNumber && !lacksResults();
+    this.listed = step.steps;
     const hasNews = stepNumber || instructions || responseMessages.length;
-    if (!isStored || !hasNews || this.state === "ended") return {};
+    if (!hasNews || !(await this.hasRead(step)) || !(await this.draft.flush())) return {};
+    this.sizes[stepNumber] ??= this.draft.tokens;
+    this.lengths[stepNumber] ??= this.newest.parts.length;
 
     // Later saves need the same settings, or each of them would rewrite the window.
     this.chat = withCall(this.chat, { instructions });
@@ -159,8 +279,11 @@ export class AnswerWriter {
     const end = position + (window.messages[position + 1]?.id.startsWith(`${id}-step-`) ? 2 : 1);
     const shown = position < 0 ? window.messages : window.messages.slice(0, end);
     const messages = isInWindow ? shown : this.withoutWindow(stepNumber);
+    const earlier = await convertToModelMessages(messages.map(withoutNewSteering(id)), {
+      tools: this.tools,
+    });
     return {
-      messages: await convertToModelMessages(messages, { tools: this.tools }),
+      messages: [...earlier, ...(step.experimental_steeringMessages ?? [])],
       instructions: isInWindow ? [] : instructions,
     };
   }
@@ -205,15 +328,26 @@ function withSteps(stream: ReadableStream<UIMessageChunk>): ReadableStream<UIMes
         controller.enqueue({ type: "message-metadata", messageMetadata: { [STEPS]: ++steps } });
       },
     }),
+    { preventCancel: true },
   );
 }
 
-/** Whether an answer is still unfinished, wherever it stands. */
-async function isOpen(chat: Context, id: string): Promise<boolean> {
-  try {
-    return Boolean((await chat.messageById(id)).metadata[MARK]);
-  } catch (error) {
-    if (error instanceof NotFound) return false; // The chat was purged.
-    throw error;
-  }
+/** Keep the chunks that would end the texts and the reasoning that are being written. */
+function noteText(ends: Map<string, UIMessageChunk>, chunk: any): void {
+  const [, kind, edge] = /^(text|reasoning)-(start|end)$/.exec(chunk.type) ?? [];
+  const end = { type: `${kind}-end`, id: chunk.id } as UIMessageChunk;
+  if (edge === "start") ends.set(kind + chunk.id, end);
+  if (edge === "end") ends.delete(kind + chunk.id);
+  if (chunk.type === "reset-step") ends.clear();
+}
+
+/** If the SDK repeats a step, it passes the steering messages at the answer's end once more. */
+function withoutNewSteering(answerId: string): (message: UIMessage) => UIMessage {
+  return (message) => {
+    if (!message.id.startsWith(answerId)) return message;
+    const last = message.parts.findLastIndex(
+      ({ type }) => !/^(step-start|steering-message)$/.test(type),
+    );
+    return { ...message, parts: message.parts.slice(0, last + 1) };
+  };
 }

@@ -10,7 +10,7 @@ Every request with messages is read as an `Upload`, which takes their files out:
 
 import secrets
 from collections.abc import Iterable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from hashlib import sha256
 from typing import Any
 
@@ -22,16 +22,19 @@ from context_node.admission.scheduler import in_slices, in_thread, next_slice
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Scope
 from context_node.http.auth import require
-from context_node.http.calls import Call, check_content_type, read_body
+from context_node.http.calls import Call, check_content_type, pre_encoded, read_body
 from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import window_with_files
+from context_node.http.handlers.messages import encode_page
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, DeltaBody, WindowBody
 from context_node.http.schema.parsing import new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem
+from context_node.service.appends.appends import Stepped
 from context_node.service.service import Service
+from context_node.state.api.answers import ENDING
 from context_node.state.api.errors import (
     ApiError,
     FileNotFound,
@@ -57,6 +60,7 @@ from context_windows.messages.file_stubs import (
     STUB_CHARS,
     Spelling,
     Stub,
+    file_keys,
     find_stubs,
     without_keys,
 )
@@ -71,6 +75,8 @@ routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRO
 REFERENCED_FILES_MAX = 4
 """The references of one request may stand for this many times `file_bytes_max`."""
 
+PAGE_MAX = 200
+"""Maximum number of messages in the `page` of an append's response."""
 
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
@@ -80,7 +86,7 @@ _encode = msgspec.json.Encoder().encode
 
 @routes.add("POST", CONTEXT + "/messages", WRITE, PATH, body=AppendBody, returns=AppendResponse)
 async def append_messages(
-    call: Call, context_id: str, query: AppendQuery, key: str | None
+    call: Call, context_id: str, query: AppendQuery, key: str | None, lease: str | None
 ) -> AppendResponse | web.Response:
     """Append one message, or several atomically.
 
@@ -119,10 +125,51 @@ async def append_messages(
         else _NO_UPLOAD
     ):
         if read is None:
-            result = await service.appends.append(context_id, operation)
-            return _response(call, result, operation.batch, is_repaired)
-        step = await service.appends.step(context_id, operation, read, limits.request_timeout_s / 2)
+            step = Stepped(await service.appends.append(context_id, operation))
+        else:
+            timeout_s = limits.request_timeout_s / 2
+            step = await service.appends.step(context_id, operation, read, timeout_s)
     response = _response(call, step.appended, operation.batch, is_repaired)
+    # The page is read last, so that it shows all that the lease's former holder has written.
+    if lease is not None:
+        response = await _with_lease(call, context_id, response, lease, messages[-1])
+    if "return=representation" in call.request.headers.get("Prefer", "") and call.may_read:
+        response = await _with_page(call, context_id, response, step.appended)
+    return response if read is None else await _with_window(call, context_id, response, step)
+
+
+async def _with_lease(
+    call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
+) -> AppendResponse:
+    """Acquire, keep or release a lease. An error must not hide that the append has succeeded."""
+    leases = call.service.leases
+    with suppress(ApiError):
+        leases.check_level()
+        if ENDING in last.metadata and last.role == "assistant":
+            await leases.release_lease(context_id, lease, response.seq, None)
+            return msgspec.structs.replace(response, lease="lost")
+        view = await leases.acquire_lease(context_id, lease, response.seq)
+        return msgspec.structs.replace(response, lease=view.status)
+    return response
+
+
+async def _with_page(
+    call: Call, context_id: str, response: AppendResponse, appended: Appended
+) -> AppendResponse:
+    """Save the client a read (RFC 7240, section 4.2). Without the page, it reads it itself."""
+    with suppress(ApiError):
+        call.service.leases.check_level()
+        page = await call.service.reads.page_at_leader(
+            context_id, appended.first_seq, PAGE_MAX, appended.version
+        )
+        if not file_keys(page.messages):
+            return msgspec.structs.replace(response, page=pre_encoded(encode_page(page, "parts")))
+    return response
+
+
+async def _with_window(
+    call: Call, context_id: str, response: AppendResponse, step: Stepped
+) -> AppendResponse | web.Response:
     error: ApiError | ErrorResult | None = step.error
     if (window := step.window) is not None:
         # The window may be large, so its pieces are not copied into the struct.
@@ -140,10 +187,10 @@ async def append_messages(
 
 @routes.add("POST", CONTEXT + "/deltas", WRITE, PATH)
 async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendResponse:
-    """Add text to the open message.
+    """Add text to the open message (deprecated).
 
-    It has the effect of an append of the whole message. A retry is safe. After 409, append the
-    whole message."""
+    It has the effect and the cost of an append of the whole message. A retry is safe. After 409,
+    append the whole message. New apps save less often, and send live text in between."""
     # Half a surrogate pair is refused, not repaired: the next delta may have the other half.
     delta = Delta(
         message_id=body.id,

@@ -252,7 +252,7 @@ async def exported(
 def message_as(message: bytes, format: str) -> bytes:
     """The JSON of one stored message in another format: `{"seq", "messages"}`, with
     `revision` if the message has grown."""
-    return msgspec.json.encode(shown(message, format))
+    return msgspec.json.encode(shown(msgspec.json.decode(message), format))
 
 
 def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:

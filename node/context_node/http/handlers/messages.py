@@ -310,11 +310,12 @@ async def _page_response(
     keys = file_keys(page.messages)
     if keys and query.media == "inline":
         page = with_fitting_files(page, keys, is_from_end)
-    json = await in_thread_if(query.format != "parts", partial(_encode_page, page, query.format))
+    json = await in_thread_if(query.format != "parts", partial(encode_page, page, query.format))
     return await media_response(call, context_id, json, keys, query.media)
 
 
-def _encode_page(page: Page, format: str) -> bytes:
+def encode_page(page: Page, format: str) -> bytes:
+    """The JSON of a page in a format, with stubs in place of its files."""
     # Messages are stored as JSON, so a page in the format `parts` only joins them.
     messages = b"[%b]" % b",".join(page.messages)
     siblings = {str(seq): seqs for seq, seqs in page.siblings.items()}

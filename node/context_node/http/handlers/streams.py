@@ -188,6 +188,8 @@ class _Source:
             subscription.release(self._memory)
             if not await subscription.wait(timeout_s):
                 return None
+            if (live := subscription.next_live()) is not None:
+                return live  # It is small and needs no read, so it waits for no memory and no turn.
             await self._memory.reserve(self._pull_bytes)
         with await self._memory.turn():  # Many streams may wake at once, and a replay never pauses.
             frame = await subscription.next(0)

@@ -152,6 +152,18 @@ class ClearBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     through: MessageName | None = None
 
 
+class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """`seq` is the newest message of the turn, at first its question."""
+
+    seq: Count = 0
+
+
+class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """`seq` is the draft to stop. By default all answers of the context stop."""
+
+    seq: Seq | None = None
+
+
 class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The next revision of the open message `id`, as the text that is new. `base_version` is the
     `version` in the response to its last save. `open: false` seals it. `window_version` is as in an

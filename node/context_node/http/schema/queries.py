@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from context_node.state.api.answers import Interruption
 from context_node.state.api.fields import Base, Budget, Count, ModelFamily
 from context_windows.formats import FORMATS
 from context_windows.preparation.fields import SEQ_MAX
@@ -77,6 +78,13 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     model_family: ModelFamily | None = None
     recall: bool | None = None
     """Recall earlier messages. By default the policy decides."""
+
+
+class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    ending: Interruption | None = None
+    """Why the answer was not finished. A turn without a draft gets an empty message for it."""
+    seq: Count = 0
+    """The newest message of the turn."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.control.health.cluster_view import NodePolicies
+from context_node.state.api.answers import LeaseStatus
 from context_node.state.api.fields import (
     ANY_WINDOW,
     Budget,
@@ -64,6 +65,17 @@ class AppendResponse(msgspec.Struct, frozen=True):
     recall: RecallResult | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     window_error: "Problem | UnsetType" = UNSET
+    lease: LeaseStatus | UnsetType = UNSET
+    """The status of the lease in `Context-Lease`. It is missing if only the append succeeded."""
+    page: "MessagesResponse | UnsetType" = UNSET
+    """With `Prefer: return=representation`: the stored messages of all branches, from the first
+    appended one on. It is missing if they have files or cannot be read now."""
+
+
+class StopResponse(msgspec.Struct, frozen=True):
+    """The number of answers that were in progress."""
+
+    stopped: Count
 
 
 class VersionResponse(msgspec.Struct, frozen=True):
@@ -103,6 +115,8 @@ class Message(msgspec.Struct, frozen=True):
     usage: MessageUsage | UnsetType = UNSET
     erased: Erased | UnsetType = UNSET
     hidden: Hidden | UnsetType = UNSET
+    live: bool | UnsetType = UNSET
+    """Only in streams: the message has text that is not saved yet."""
 
 
 class ErasedResponse(msgspec.Struct, frozen=True):

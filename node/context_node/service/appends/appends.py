@@ -13,7 +13,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 from msgspec.structs import replace
@@ -60,7 +60,6 @@ from context_node.state.apply.checks import check_active, model_basis, window_ba
 from context_node.state.shard.commands import (
     AppendMessages,
     Defaults,
-    GrowMessage,
     KeyUse,
     NewHead,
     PutConfig,
@@ -79,8 +78,6 @@ logger = logging.getLogger("contextstore.service")
 FORWARDED_BYTES_MAX = 32 << 20
 """Size of the largest window of a step in a cluster: half of a frame between nodes. A response that
 does not fit a frame would hide that the append has succeeded."""
-
-Command = TypeVar("Command", bound=AppendMessages | GrowMessage)
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
@@ -308,7 +305,7 @@ class Appends(Operations):
             command = replace(command, extra_tokens=extra)
         if request.recall or recall_for(config.policy, replica.machine.policies):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
-        appended = await self.propose(replica, command, retry)
+        appended = await self._propose(replica, command, retry)
         # An import gives times, and may bring a context before the one that it names.
         if any(may_be_derived(each.fields) and not each.at_ms for each in messages):
             await self.check_derived(context_id, appended.first_seq)
@@ -378,14 +375,12 @@ class Appends(Operations):
                     return past.head_seq
         return None
 
-    async def propose(
-        self, replica: Replica, command: AppendMessages | GrowMessage, retry: Retry
-    ) -> Appended:
+    async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
         """Propose the command, with the calls that an earlier attempt lacked. If it raises `Stale`,
         `retry` is ready for the next attempt."""
         if retry.calls and (context := replica.context(command.context_id)) is not None:
             command, meta = _with_window_basis(command, context), context.meta
-            parent = command.parent if isinstance(command, AppendMessages) else None
+            parent = command.parent
             branch = meta.visible()
             if parent is not None and parent.extents is not None:
                 branch = meta.visible(parent.seq, parent.prompt_seq)
@@ -398,7 +393,7 @@ class Appends(Operations):
             raise
 
 
-def _with_window_basis(command: Command, context: Context) -> Command:
+def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessages:
     """The command for which old messages will be read. It keeps the model for which its new
     messages were counted, and the window of an earlier read."""
     assert command.basis is not None

@@ -12,6 +12,7 @@ from itertools import accumulate
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
+from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
 from context_node.state.api.errors import ContextNotFound
@@ -39,6 +40,7 @@ class Reads(Operations):
     `local`: see `find_context`."""
 
     histories: HistoryReader
+    answers: LiveAnswers
 
     @read(On.SHARD_REPLICA)
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
@@ -71,6 +73,14 @@ class Reads(Operations):
         ranges = shown.before(start + 1, limit) if descending else shown.after(start - 1, limit)
         return await self._page(replica, context, branch, shown, ranges, descending)
 
+    @read(On.SHARD_LEADER)
+    async def page_at_leader(
+        self, context_id: str, from_seq: int, limit: int, version: int
+    ) -> Page:
+        """A page of all branches, for the response to the append that made `version`. It needs
+        no read barrier, because the leader has just applied that append."""
+        return await self.page(context_id, from_seq, limit, False, version, "all")
+
     @read(On.SHARD_REPLICA)
     async def tail(
         self,
@@ -100,6 +110,7 @@ class Reads(Operations):
         """The page with these ranges of `shown`, up to `PAGE_BYTES_MAX`. Raises `ContextNotFound`
         if the context is purged during the read."""
         meta = context.meta
+        revision = meta.revision
         tree, last_seq = meta.tree, meta.last_seq
         head_seq = shown.head if isinstance(branch, int) else meta.head_seq
         read_rows = partial(self.histories.read, replica, context, ranges, descending=descending)
@@ -120,8 +131,12 @@ class Reads(Operations):
         oldest, newest = sorted((rows[0][0], rows[-1][0]))
         older, newer = shown.before(oldest, 1), shown.after(newest, 1)
         following = older if descending else newer
+        rows = list(with_patches(replica, context, rows))
+        # A draft that has ended during the read must not be taken for a new one.
+        if replica.context(context.id) is context and context.meta.revision == revision:
+            self.answers.discover(replica, context, rows)
         return Page(
-            messages=[body for _, body in with_patches(replica, context, rows)],
+            messages=[body for _, body in rows],
             last_seq=last_seq,
             next_seq=following[0][0] if following else None,
             head_seq=head_seq,

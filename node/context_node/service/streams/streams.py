@@ -11,9 +11,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.service.history import HistoryReader
+from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
@@ -55,6 +57,10 @@ class RemoteSubscription:
     def held_bytes(self) -> int:
         return sum([len(frame.data) for frame in self._ready])
 
+    def next_live(self) -> Frame | None:
+        """Always None: live text is fetched like any other frame."""
+        return None
+
     def release(self, memory: StreamMemory) -> None:
         memory.hold(0)
 
@@ -94,6 +100,7 @@ class StreamReads(Operations):
 
     windows: WindowReads
     histories: HistoryReader
+    answers: LiveAnswers
     stream_lag_max: int
     """Number of messages that a stream may be behind; above it, it gets a gap."""
     budget: StreamBudget
@@ -186,7 +193,7 @@ class StreamReads(Operations):
 
     async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
         replica, context = await find_context(self.shards, context_id)
-        return Subscription(
+        subscription = Subscription(
             replica,
             context,
             cursor,
@@ -194,4 +201,7 @@ class StreamReads(Operations):
             lag_max=self.stream_lag_max,
             window_state=self.windows.window_state,
             format=format,
+            piece_of=partial(self.answers.piece, context_id),
         )
+        self.answers.note_follower(replica, context)
+        return subscription

@@ -5,10 +5,10 @@ following messages from memory or the database. So a slow consumer costs no more
 consumer with a memory budget calls `release` and `wait` whenever the subscription has no frames,
 and `next` once it has room for a read. Frames have the stubs of files, never their contents.
 
-Messages come in order of seq. One comes again whenever it has grown, as a delta if it was saved
-so; a slow consumer gets only its last revision. If a live consumer falls more than `lag_max`
-messages behind, one `gap` frame replaces them. A frame about the window comes after the messages
-that caused it.
+Messages come in order of seq. One comes again whenever it is saved, and its live text in between
+comes as deltas. A slow consumer gets only its last revision. If a live consumer falls more than
+`lag_max` messages behind, one `gap` frame replaces them. A frame about the window comes after the
+messages that caused it.
 
 A subscription follows the active branch. After a switch, and for a cursor on another branch, a
 `branch` frame names the consumer's last message that stays, and the others of the branch follow.
@@ -18,7 +18,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,6 +26,7 @@ from context_node.admission.streams import StreamMemory
 from context_node.cluster.replication.local_history import hot_history, hot_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
+from context_node.state.api.answers import Piece, with_piece
 from context_node.state.api.errors import CursorAhead, Unavailable
 from context_node.state.api.views import Frame
 from context_node.state.messages.histories import write_history
@@ -64,10 +65,12 @@ class Subscription:
         lag_max: int,
         window_state: Callable[[Replica, Context], bytes],
         format: str,
+        piece_of: Callable[[int], Piece | None],
     ) -> None:
         """Begins with a replay of the messages after `cursor` (-1: after the head), or with the
         message at the cursor if it has grown. `window_state` returns the window's state as JSON.
-        `format` is that of deltas. Raises `CursorAhead`."""
+        `format` is that of deltas, and `piece_of` returns the live text of a seq. Raises
+        `CursorAhead`."""
         meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
         self._replica = replica
         self._context_id, self._ordinal = context.id, context.ordinal
@@ -81,7 +84,9 @@ class Subscription:
         self._revised: dict[int, None] = {}
         """Messages of which the consumer has an earlier revision, or is about to get one."""
         self._window_state = window_state
-        self._frames = _MessageFrames(format)
+        self._frames = _MessageFrames(format, piece_of)
+        self._has_only_piece = False
+        """Whether all that is due is live text of the message that the consumer got last."""
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
@@ -105,6 +110,7 @@ class Subscription:
     def notify(self, event: Event, meta: ContextMeta | None) -> None:
         """Note an event that the replica has just applied. `meta` is None after a purge. Copies no
         message."""
+        self._has_only_piece = False
         if self._is_purged:
             return  # the event belongs to a new context with the same id
         if meta is not None:
@@ -135,6 +141,24 @@ class Subscription:
             events = [frame.event for _, frame in self._notices]
             del self._notices[events.index("compaction") if "compaction" in events else 0]
         self._wake.set()
+
+    def notify_piece(self, seq: int) -> None:
+        """Note that a draft has new live text."""
+        if seq <= max(self._position, self._reading_upto):
+            is_idle = self._has_only_piece or not self._wake.is_set()
+            self._has_only_piece = is_idle and seq == self._frames.seq
+            self._revised[seq] = None
+            self._wake.set()
+
+    def next_live(self) -> Frame | None:
+        """A shortcut for `next`: the delta with new live text, if nothing else is due."""
+        is_sound = self._error is None and self._replica.failure is None
+        frame = self._frames.live_delta() if self._has_only_piece and is_sound else None
+        self._has_only_piece = False
+        if frame is not None:
+            self._revised.clear()
+            self._wake.clear()
+        return frame
 
     def _unread(self) -> None:
         """Forget the messages that were read but not returned yet, and read them again."""
@@ -352,41 +376,84 @@ class _MessageFrames:
     Invariant: a delta describes the data of the stream's last `message` frame, after the deltas
     since. It has no stub, because only whole messages get their files."""
 
-    def __init__(self, format: str) -> None:
-        self._format = format
-        self._seq = 0
-        self._last: bytes | dict[str, Any] = b""
-        """The message with that seq, as the consumer has it. It is decoded when it grows."""
-        self.size_bytes = 0
-        """The size of its JSON."""
+    def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:
+        self._format, self._piece_of = format, piece_of
+        self.seq = 0
+        """The message of the last frame; 0 if the next frame must be a whole message."""
+        self._body = b""
+        """That message as it is stored."""
+        self._decoded: _Decoded | None = None
+        """The same with its live text, as the consumer has it. It is decoded when it grows."""
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self._body)
 
     def forget(self) -> None:
         """Make the next frame a whole message."""
-        self._seq, self._last, self.size_bytes = 0, b"", 0
+        self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """The next frame of the stream, for this revision of a message."""
-        last, is_known = self._last, seq == self._seq
-        self._seq, self._last, self.size_bytes = seq, body, len(body)
-        if is_known:
-            old = shown(last, self._format) if isinstance(last, bytes) else last
-            self._last = new = shown(body, self._format)
-            if old.keys() <= new.keys():
-                delta = {"seq": seq, "revision": new["revision"], "changes": _changes(old, new, ())}
-                data = encode_json(delta)
-                if not (may_have_files(body) and SIGN.encode() in data):
-                    return Frame("delta", seq, data)
-        return Frame("message", seq, body)
+        """The next frame of the stream, for this revision of a message and its live text."""
+        old = self._last() if seq == self.seq else None
+        if old is None or body != self._body:
+            self.seq, self._body, self._decoded = seq, body, None
+        self._add_piece()
+        if old is not None and (delta := self._delta(old)) is not None:
+            return delta
+        message = self._decoded and self._decoded.message
+        return Frame("message", seq, encode_json(message) if message else body)
+
+    def live_delta(self) -> Frame | None:
+        """The delta with the new live text of the last message; None if it must be sent whole."""
+        if not self.seq:
+            return None
+        old = self._last()
+        self._add_piece()
+        if (delta := self._delta(old)) is None:
+            self.forget()
+        return delta
+
+    def _last(self) -> "_Decoded":
+        if self._decoded is None:
+            message = msgspec.json.decode(self._body)
+            self._decoded = _Decoded(message, shown(message, self._format))
+        return self._decoded
+
+    def _add_piece(self) -> None:
+        piece = self._piece_of(self.seq)
+        if piece is not None and (message := with_piece(self._last().message, piece)):
+            message["live"] = True
+            self._decoded = _Decoded(message, shown(message, self._format))
+
+    def _delta(self, old: "_Decoded") -> Frame | None:
+        new = self._last().shown
+        if not old.shown.keys() <= new.keys():
+            return None
+        changes = _changes(old.shown, new, ())
+        data = encode_json(
+            {"seq": self.seq, "revision": new.get("revision", 0), "changes": changes}
+        )
+        has_stub = SIGN.encode() in data and may_have_files(self._body)
+        return None if has_stub else Frame("delta", self.seq, data)
 
 
-def shown(body: bytes, format: str) -> dict[str, Any]:
+class _Decoded(NamedTuple):
+    """A message in its stored form, and as `shown` in the format of a stream."""
+
+    message: dict[str, Any]
+    shown: dict[str, Any]
+
+
+def shown(stored: dict[str, Any], format: str) -> dict[str, Any]:
     """A stored message as JSON. In the format of an SDK: `{"seq", "messages"}`, with `revision` if
-    the message has grown, `erased` and `hidden`."""
-    stored: dict[str, Any] = msgspec.json.decode(body)
+    the message has grown, `live`, `erased` and `hidden`."""
     if format == formats.PARTS:
         return stored
     position: dict[str, Any] = {
-        name: stored[name] for name in ("seq", "revision", "erased", "hidden") if name in stored
+        name: stored[name]
+        for name in ("seq", "revision", "live", "erased", "hidden")
+        if name in stored
     }
     return {**position, "messages": write_history([stored], format)}
 

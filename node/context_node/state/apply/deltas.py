@@ -1,5 +1,7 @@
 """Applies deltas: saves of an open message that carry only what is new.
 
+Only leaders of 0.2 propose them, so this module goes with the rules of that release.
+
 Invariant: a delta has the effect of an append of the whole revision. Only the costs of its cuts
 may be upper bounds, until `count_cuts`.
 """

@@ -19,10 +19,7 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
   if ([body.message.parts].flat().some(isRemoteFile)) {
     return new Response("Send the file, not its URL.", { status: 400 });
   }
-  const response = await respond(chat, body, ask, {
-    tools: await toolsOf(chat),
-    messageMetadata: ({ part }) => (part.type === "error" ? { failed: true } : undefined),
-  });
+  const response = await respond(chat, body, ask, { tools: await toolsOf(chat) });
   if (!response.ok) return response;
   after(() => response.text()); // Keeps a serverless function alive until the answer is stored.
   return new Response(null, { status: 204 });

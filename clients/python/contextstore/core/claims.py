@@ -1,0 +1,61 @@
+"""Locks a turn in a cluster that has no leases yet: one of 0.2, or one that is not finalized.
+
+A worker claims the turn with an idempotency key, which only one worker can use. If it leaves, it
+uses a second key, and the next claim is free. This module goes with the support of 0.2.
+"""
+
+from itertools import count
+
+from contextstore.core.contexts import ContextCalls
+from contextstore.core.errors import Conflict
+from contextstore.core.exchange import Steps
+
+TIMEOUT_S = 120.0
+"""How long a worker waits for each earlier one, which may have died."""
+
+
+class Claim:
+    """One worker's claim, for a lease with the id `TURN:WORKER`."""
+
+    def __init__(self, context: ContextCalls, lease_id: str) -> None:
+        self._context, self._lease_id = context, lease_id
+        self._began_at = context.exchange.nodes.clock()
+        self._key = ""
+
+    def acquire(self) -> Steps[bool]:
+        """Return False if another worker has the turn."""
+        waited_s = self._context.exchange.nodes.clock() - self._began_at
+        first = "lease-" + self._lease_id.partition(":")[0]
+        for attempt in count():
+            key = f"{first}-{attempt}" if attempt else first
+            if (yield from self._use(key)):
+                self._key = key
+                return True
+            if not (yield from self._is_used(f"{key}-left")):
+                waited_s -= TIMEOUT_S
+                if waited_s < 0:
+                    break
+        return False
+
+    def release(self) -> Steps[None]:
+        if self._key:
+            yield from self._use(f"{self._key}-left")
+
+    def _use(self, key: str) -> Steps[bool]:
+        body = {"metadata": {f"lease {self._lease_id}": None}}  # This field never existed.
+        return _is_free(self._context.send("PATCH", "/metadata", body=body, key=key))
+
+    def _is_used(self, key: str) -> Steps[bool]:
+        body = {"message": {"role": "user", "content": "?"}, "if_seq": 0}  # It is always refused.
+        return not (
+            yield from _is_free(self._context.send("POST", "/messages", body=body, key=key))
+        )
+
+
+def _is_free(request: Steps[object]) -> Steps[bool]:
+    """Send a request. Returns False if another one has used its key."""
+    try:
+        yield from request
+    except Conflict as error:
+        return error.code != "idempotency_conflict"
+    return True

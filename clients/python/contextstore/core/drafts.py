@@ -1,0 +1,202 @@
+"""Saves the text that a model is streaming, and shows it to followers, both in the background.
+
+The draft is saved as an open message about every two seconds. While somebody follows it, the text
+in between goes to the node as lines of one long request.
+"""
+
+import threading
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from contextstore.core.contexts import ContextCalls, new_key
+from contextstore.core.endings import ENDING, Ending
+from contextstore.core.errors import Conflict, ContextStoreError, Stopped, Unavailable
+from contextstore.core.exchange import Lost, Pause, Signal, Spawn, Steps, Upload, Wait, logger
+from contextstore.core.leases import RETRY_S, Lease
+from contextstore.core.messages import encode
+from contextstore.core.responses import Window
+
+SAVE_INTERVAL_S = 2.0
+SAVED_CHARS_PER_S = 20_000
+"""A save costs as much as the whole draft is long, so a long draft is saved less often."""
+PIECE_INTERVAL_S = 0.08
+PIECE_CHARS_MAX = 8192
+UPLOAD_IDLE_S = 5.0
+"""Time without new text after which the request for live text is ended."""
+
+
+class Draft:
+    """The text of one call of the model. `metadata` is saved with it."""
+
+    def __init__(
+        self,
+        context: ContextCalls,
+        lease: Lease,
+        metadata: Mapping[str, Any],
+        new_signal: Callable[[], Signal],
+    ) -> None:
+        self.id = f"answer-{new_key()}"
+        self.text = ""
+        self.window: Window | None = None
+        """The window that the text answers."""
+        self.ending: Ending | None = None
+        """Set once the stored message is sealed."""
+        self._context, self._lease, self._metadata = context, lease, metadata
+        self._clock = context.exchange.nodes.clock
+        self._seq = self._saved_chars = self._shown_chars = 0
+        self._save_at = self._show_at = 0.0
+        self._error: ContextStoreError | None = None
+        self._is_closed = self._is_saving = self._is_showing = False
+        self._needs_check = False
+        """Whether the node has said that it knows no such draft."""
+        self._saver, self._sender, self._saved = new_signal(), new_signal(), new_signal()
+        self._stopping = threading.Lock()
+        """Makes the stored text of a stopped answer exactly that which `add` has accepted."""
+
+    def begin(self) -> Steps[None]:
+        """Start the work in the background."""
+        self._is_saving, self._lease.on_news = True, self._note_news
+        yield Spawn(self._keep_saving())
+
+    def add(self, text: str) -> None:
+        """Take more text. Raises `Stopped`, or the error of an earlier save."""
+        with self._stopping:
+            if self._lease.is_stopped or self.ending == "stopped":
+                raise Stopped("The answer was stopped.")
+            if self._error is not None:
+                raise self._error
+            self.text += text
+        if self._clock() >= self._save_at:
+            self._saver.set()
+        if self._is_showing:
+            self._sender.set()
+
+    def close(self) -> None:
+        """End the work in the background, without waiting for it."""
+        self._is_closed = True
+        self._saver.set()
+        self._sender.set()
+
+    def settle(self) -> Steps[None]:
+        """Close, and wait for a save in progress, which must not overtake the last revision."""
+        self.close()
+        while self._is_saving:
+            yield Wait(self._saved)
+
+    def seal(self, ending: Ending) -> Steps[None]:
+        """Store the text as an interrupted answer. Raises `Conflict` if it is sealed already."""
+        with self._stopping:
+            text = self.text
+        yield from self._save(text, {ENDING: ending})
+        self.ending = ending
+
+    def check(self) -> Steps[None]:
+        """Learn whether the node or another client has ended the draft, and how."""
+        stored = yield from self._context.message(self._seq or self.id, "reference")
+        if stored.get("erased"):
+            raise Conflict("This answer was erased. Use regenerate for another.")
+        if not stored["metadata"].get("unfinished"):
+            is_abandoned = stored["metadata"].get(ENDING) == "abandoned"
+            self.ending = "abandoned" if is_abandoned else "stopped"
+
+    def _note_news(self) -> None:
+        self._needs_check = bool(self._seq) and self._lease.draft_seq != self._seq
+        self._saver.set()
+        self._sender.set()
+
+    def _keep_saving(self) -> Steps[None]:
+        try:
+            while not (self._is_closed or self.ending):
+                try:
+                    yield from self._work()
+                except Unavailable as error:  # The user's answer goes on.
+                    logger.warning("A draft was not saved: %s", error.message)
+                    yield Pause(RETRY_S)
+        except ContextStoreError as error:
+            self._error = error
+        finally:
+            self._is_saving = False
+            self._saved.set()
+            self.close()
+
+    def _work(self) -> Steps[None]:
+        """Do what is due next, or wait for it."""
+        lease, wait_s = self._lease, self._save_at - self._clock()
+        if self._needs_check:
+            self._needs_check = False
+            yield from self.check()
+        elif lease.is_stopped:
+            yield from self._unless_sealed(self.seal("stopped"))
+        elif not lease.is_held:
+            self.close()  # Another worker may have the turn. The last append finds out.
+        elif lease.is_followed and self._seq and not self._is_showing:
+            self._is_showing = True
+            yield Spawn(self._keep_showing())
+        elif len(self.text) > self._saved_chars and wait_s <= 0:
+            yield from self._unless_sealed(self._save_open())
+        else:
+            yield Wait(self._saver, wait_s if wait_s > 0 else None)
+
+    def _unless_sealed(self, save: Steps[None]) -> Steps[None]:
+        try:
+            yield from save
+        except Conflict:
+            yield from self.check()
+            if self.ending is None:
+                raise
+
+    def _save_open(self) -> Steps[None]:
+        text, lease = self.text, self._lease
+        self._save_at = self._clock() + max(SAVE_INTERVAL_S, len(text) / SAVED_CHARS_PER_S)
+        yield from self._save(text, {"unfinished": True, "lease": lease.id})
+        lease.draft_seq = self._seq
+        lease.listen(not self._is_closed)
+
+    def _save(self, text: str, marks: Mapping[str, Any]) -> Steps[None]:
+        message = {
+            "id": self.id,
+            "role": "assistant",
+            "content": text,
+            "metadata": {**self._metadata, **marks},
+            "open": ENDING not in marks,
+        }
+        saved = yield from self._context.append([message], window=self.window, create=False)
+        self._seq, self._saved_chars = saved.seq, len(text)
+
+    def _keep_showing(self) -> Steps[None]:
+        exchange, path = self._context.exchange, self._context.path + "/live"
+        headers = {**exchange.headers, "Content-Type": "application/x-ndjson"}
+        while not self._is_closed:
+            if not self._has_piece():
+                yield Wait(self._sender)
+                continue
+            url = exchange.leader_url(path) or exchange.nodes.urls[exchange.nodes.current]
+            outcome = yield Upload(url + path, headers, self._next_piece)
+            if isinstance(outcome, Lost) or (outcome and outcome.status >= 300):
+                logger.debug(
+                    "Live text was not sent: %s", outcome
+                )  # Followers still get each save.
+                if not self._is_closed:
+                    yield Pause(RETRY_S)
+
+    def _has_piece(self) -> bool:
+        is_new = len(self.text) > max(self._saved_chars, self._shown_chars)
+        return is_new and self._lease.is_followed
+
+    def _next_piece(self) -> Steps[bytes]:
+        """The next line of the request; empty to end it."""
+        idle_at = self._clock() + UPLOAD_IDLE_S
+        while not (self._is_closed or self._has_piece()) and self._clock() < idle_at:
+            yield Wait(self._sender, idle_at - self._clock())
+        if (pause_s := self._show_at - self._clock()) > 0 and not self._is_closed:
+            yield Pause(pause_s)
+        if self._is_closed or self._clock() >= idle_at:
+            return b""
+        offset, text = self._saved_chars, self.text
+        self._shown_chars, self._show_at = len(text), self._clock() + PIECE_INTERVAL_S
+        piece = {
+            "seq": self._seq,
+            "offset": offset,
+            "text": text[offset : offset + PIECE_CHARS_MAX],
+        }
+        return encode(piece) + b"\n"

@@ -1,0 +1,60 @@
+"""Tells how a model's answer has ended, from the response of any SDK."""
+
+from collections.abc import Mapping
+from typing import Any, Literal
+
+Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
+
+ENDING = "ending"
+"""The field of an answer's metadata that has its `Ending`."""
+
+_CUT = {"length", "max_tokens", "max_output_tokens", "model_context_window_exceeded"}
+_FAILED = {"error", "failed", "content_filter", "content_filtered", "safety", "recitation"}
+
+_REASON_PATHS = (
+    "choices.0.finish_reason",  # OpenAI's Chat Completions
+    "incomplete_details.reason",  # OpenAI's Responses
+    "status",
+    "stop_reason",  # Anthropic
+    "stopReason",  # Bedrock
+    "candidates.0.finish_reason",  # Gemini
+    "candidates.0.finishReason",
+    "response_metadata.finish_reason",  # LangChain
+    "response_metadata.stop_reason",
+    "response_metadata.stopReason",
+    "response_metadata.done_reason",
+)
+
+
+def ending_for(reason: object) -> Ending:
+    """The ending that a provider's finish reason stands for. Gemini's is an enum."""
+    name = str(getattr(reason, "value", reason)).lower()
+    return "length" if name in _CUT else "failed" if name in _FAILED else "completed"
+
+
+def reason_in(response: Any) -> object:
+    """The finish reason of a response or a message; None if it has none."""
+    return next(filter(None, (_at(response, path) for path in _REASON_PATHS)), None)
+
+
+def is_final(message: Mapping[str, Any]) -> bool:
+    """Whether a message is from the model, and ends with something other than a tool's call."""
+    if message.get("type") == "ai":  # LangChain
+        message = {**message.get("data", message), "role": "assistant"}
+    if message.get("role") not in ("assistant", "model") or message.get("open"):
+        return False
+    blocks = message.get("content") or message.get("parts")
+    last = blocks[-1] if blocks and isinstance(blocks, list) else None
+    calls = "tool_calls", "function_call", "functionCall", "toolUse"
+    has_call = any(_at(each, name) for each in (message, last) for name in calls)
+    return not (has_call or "tool" in str(_at(last, "type")))
+
+
+def _at(value: Any, path: str) -> Any:
+    """What a path leads to in dictionaries, lists or an SDK's objects; None if it leads nowhere."""
+    for name in path.split("."):
+        if isinstance(value, list):
+            value = value[0] if value and name == "0" else None
+        else:
+            value = value.get(name) if isinstance(value, dict) else getattr(value, name, None)
+    return value

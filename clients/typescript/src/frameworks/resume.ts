@@ -1,0 +1,102 @@
+/** Sends a stored answer to a page that did not ask for it, or has lost its connection. */
+
+import { createUIMessageStreamResponse, type UIMessage, type UIMessageChunk } from "ai";
+import type { Message } from "../api.js";
+import type { Context } from "../context.js";
+import type { Ending } from "../endings.js";
+import { ENDING, forPage, marked, markOf, STORED, UNFINISHED, without } from "./forms.js";
+import { storedField } from "./history.js";
+import { chunksBetween, isBehind, lastChunk } from "./replay.js";
+
+/** Number of the newest messages among which `resume` looks for an answer. */
+const RESUMED_MAX = 10;
+
+/**
+ * Respond to `useChat` with `resume: true`, or to its `resumeStream`.
+ *
+ * The page gets the newest answer that is being written, or else the one that ends the chat: it
+ * may have lost its connection at any time before. Without an answer, the response is 204.
+ */
+export async function resume(chat: Context): Promise<Response> {
+  const page = await chat.page({ limit: RESUMED_MAX, media: "reference" });
+  const answer = page.messages.findLast((each) => markOf(each, UNFINISHED)) ?? page.messages.at(-1);
+  // Answers of 0.2 have no ending, but only those of the AI SDK begin with this part.
+  const wasStreamed = (each: Message) =>
+    markOf(each, UNFINISHED) || markOf(each, ENDING) || each.parts[0]?.type === "step-start";
+  if (!answer || !wasStreamed(answer)) return new Response(null, { status: 204 });
+  // The replay replaces the loaded message, so it needs all of that message's metadata.
+  return replayed(chat, answer, undefined, { [STORED]: storedField(page, answer.seq) });
+}
+
+/** Respond with a stored answer up to its end, to a page that has the form `shown` of it. */
+export function replayed(
+  chat: Context,
+  answer: Message | undefined,
+  shown?: UIMessage,
+  marks?: object,
+): Response {
+  const end = new AbortController();
+  const forms = answer?.role === "assistant" ? formsOf(chat, answer, end) : [];
+  const chunks = replay(forms, shown, marks);
+  const stream = new ReadableStream<UIMessageChunk>({
+    async pull(controller) {
+      const { done, value } = await chunks.next();
+      if (done) controller.close();
+      else controller.enqueue(value);
+    },
+    cancel() {
+      end.abort();
+      return chunks.return().then(() => {});
+    },
+  });
+  return createUIMessageStreamResponse({ stream });
+}
+
+async function* replay(
+  forms: AsyncIterable<UIMessage> | UIMessage[],
+  shown: UIMessage | undefined,
+  marks: object | undefined,
+): AsyncGenerator<UIMessageChunk, void, undefined> {
+  // Without news, a normal finish would make `sendAutomaticallyWhen` ask again and again.
+  let [ending, hasNews]: [Ending, boolean] = ["stopped", false];
+  for await (const stored of forms) {
+    const form = without(forPage(marks ? marked(stored, marks) : stored), UNFINISHED);
+    if (!markOf(stored, UNFINISHED)) ending = markOf(stored, ENDING) ?? "completed";
+    else if (shown && isBehind(form, shown)) continue; // A new leader has only the saved text.
+    for (const chunk of chunksBetween(shown, form)) {
+      hasNews ||= chunk.type !== "message-metadata";
+      yield chunk;
+    }
+    shown = form;
+  }
+  yield lastChunk(hasNews ? ending : "stopped");
+}
+
+/** The forms of an answer, until it ends, is erased or leaves the active branch. */
+async function* formsOf(
+  chat: Context,
+  { seq, parent = seq - 1, metadata }: Message,
+  end: AbortController,
+): AsyncGenerator<UIMessage> {
+  const onEvent = (event: string, data: () => any) => {
+    const isOver =
+      event === "tombstoned" ||
+      (event === "erased" && data().seq === seq) ||
+      (event === "branch" && data().keep_seq < seq) ||
+      (event === "metadata" && data().seq === seq && !markOf(data(), UNFINISHED)) ||
+      (event === "context" && !data().open_seqs?.includes(seq));
+    if (isOver) end.abort();
+  };
+  const options = { afterSeq: parent, signal: end.signal, onEvent };
+  for await (const message of metadata[UNFINISHED] ? chat.follow(options) : []) {
+    if (message.seq !== seq) {
+      if ((message.parent ?? message.seq - 1) === parent) break; // It stands in the answer's place.
+      continue;
+    }
+    if (message.erased) return;
+    yield message as unknown as UIMessage;
+    if (!markOf(message, UNFINISHED)) return;
+  }
+  const range = { afterSeq: seq - 1, limit: 1, branch: "all", format: "ai-sdk" } as const;
+  yield* (await chat.page(range)).messages as UIMessage[];
+}

@@ -1,0 +1,184 @@
+/**
+ * The lease by which a worker shows that it is still writing an answer.
+ *
+ * It is renewed in the background. While the answer streams, each renewal waits at the node, and
+ * returns as soon as somebody begins to follow the answer or stops it.
+ */
+
+import type { LeaseResponse } from "./api.js";
+import { Claim } from "./claim.js";
+import type { Ending } from "./endings.js";
+import { Deleted, NotFound } from "./errors.js";
+import { read, type Received, type RequestOptions } from "./exchange.js";
+import { warnOnce } from "./settings.js";
+import type { Shared } from "./shared.js";
+
+/** Time without a renewal after which a node takes the worker for dead. */
+const LEASE_MS = 12_000;
+const RENEW_MS = LEASE_MS / 2;
+/** Minimum time between two renewals that bring no news. */
+export const RETRY_MS = 1_000;
+
+/** What a lease needs of its context. */
+export interface Sender {
+  readonly shared: Shared;
+  send(method: string, path: string, options?: RequestOptions): Promise<Received>;
+}
+
+/** One worker's lease. With an id of the form `TURN:WORKER`, it also locks that turn. */
+export class Lease {
+  /** The newest message of the turn. */
+  seq = 0;
+  /** The worker's draft, as far as the node has told; 0 if there is none. */
+  draftSeq = 0;
+  isFollowed = false;
+  isStopped = false;
+  isHeld = false;
+  /** Set if the context was deleted or purged. */
+  error: Error | undefined;
+  /** Called when a renewal has changed one of these fields. */
+  onNews = () => {};
+
+  private readonly claim: Claim;
+  private touchedAt = 0;
+  private renewedAt = 0;
+  private hasLapsed = false;
+  private isListening = false;
+  private isRenewing = false;
+  private timer: ReturnType<typeof setTimeout> | undefined;
+
+  /** It is given up after `idleMs` without a `touch`, so that a hung app blocks no question. */
+  constructor(
+    private readonly context: Sender,
+    readonly id: string,
+    private readonly idleMs = Infinity,
+  ) {
+    this.claim = new Claim(context, id);
+  }
+
+  /** Whether the node may have taken the worker for dead, as after a blocked event loop. */
+  get mayBeLost(): boolean {
+    return !this.isHeld || this.hasLapsed || performance.now() > this.renewedAt + LEASE_MS;
+  }
+
+  /** Take the lease, or return false if another worker has the turn. */
+  async acquire(): Promise<boolean> {
+    const response = await this.send("POST", { body: { seq: this.seq } });
+    if (!(response ? response.status !== "lost" : await this.claim.acquire())) return false;
+    this.hold();
+    return true;
+  }
+
+  /** Begin to renew a lease that the node has just granted. */
+  hold(): void {
+    this.touchedAt = this.renewedAt = performance.now();
+    [this.isHeld, this.hasLapsed] = [true, false];
+    this.schedule(RENEW_MS);
+  }
+
+  /** Note that the app is still at work. */
+  touch(): void {
+    this.touchedAt = performance.now();
+  }
+
+  /** Say whether followers and stops must be learned at once, which takes a connection. */
+  listen(isListening: boolean): void {
+    if (isListening && !this.isListening) this.schedule(0);
+    this.isListening = isListening;
+  }
+
+  /** Let another worker answer. The node stores `ending`, unless the answer has one. */
+  async release(ending?: Ending): Promise<void> {
+    if (!this.isHeld) return;
+    this.drop();
+    try {
+      await this.send("DELETE", { query: { seq: this.seq, ending } });
+      await this.claim.release();
+    } catch (error) {
+      if (!isGone(error)) throw error;
+    }
+  }
+
+  /** Stop renewing, without a request. */
+  drop(): void {
+    this.isHeld = false;
+    clearTimeout(this.timer);
+  }
+
+  private get idleInMs(): number {
+    return this.touchedAt + this.idleMs - performance.now();
+  }
+
+  private schedule(ms: number): void {
+    if (!this.isHeld || this.isRenewing) return;
+    clearTimeout(this.timer);
+    this.timer = setTimeout(() => this.keep(), Math.max(0, Math.min(ms, this.idleInMs)));
+    (this.timer as any).unref?.(); // A turn that was never left must not keep Node.js running.
+  }
+
+  private async keep(): Promise<void> {
+    const askedAt = performance.now();
+    let hasNews = true;
+    this.isRenewing = true;
+    try {
+      if (this.idleInMs > 0) {
+        hasNews = await this.renew();
+        this.renewedAt = askedAt;
+      } else {
+        console.warn("contextstore: A turn is given up: it wrote nothing for answerMs.");
+        await this.release("abandoned");
+      }
+    } catch (error) {
+      if ((hasNews = isGone(error))) [this.error, this.isHeld] = [error as Error, false];
+      else console.warn(`contextstore: A lease was not renewed. ${error}`);
+    }
+    this.isRenewing = false;
+    if (hasNews) this.onNews();
+    const pauseMs = !this.isWaiting ? RENEW_MS : hasNews ? 0 : RETRY_MS;
+    this.schedule(askedAt + pauseMs - performance.now());
+  }
+
+  private get isWaiting(): boolean {
+    return this.isListening && !this.isStopped;
+  }
+
+  /** Returns whether the node had news. */
+  private async renew(): Promise<boolean> {
+    const { seq, isFollowed: followed, draftSeq: draft_seq } = this;
+    const waitMs = Math.min(RENEW_MS, 0.6 * this.context.shared.exchange.timeoutMs);
+    const body = { seq, followed, draft_seq, wait_s: this.isWaiting ? waitMs / 1000 : 0 };
+    this.hasLapsed = this.mayBeLost;
+    const told = await this.send("PUT", { body });
+    if (
+      !told ||
+      (told.status === "held" && told.followed === followed && told.draft_seq === draft_seq)
+    ) {
+      return false;
+    }
+    [this.isFollowed, this.draftSeq] = [told.followed, told.draft_seq];
+    this.isStopped ||= told.status === "stopped";
+    if (told.status === "lost") this.drop();
+    return true;
+  }
+
+  /** The response's JSON; undefined if it has none, or the cluster has no leases yet. */
+  private async send(method: string, options: RequestOptions) {
+    const sent = this.context.send(method, `/leases/${this.id}`, options);
+    const response = await sent.catch(unlessUnsupported);
+    return response?.text ? read<Required<LeaseResponse>>(response) : undefined;
+  }
+}
+
+/** Throws an error, unless it is from a node of 0.2, or a cluster that is not finalized. */
+export function unlessUnsupported(error: any): undefined {
+  if (!["route_not_found", "unprocessable"].includes(error.code)) throw error;
+  warnOnce(
+    "The cluster has no leases until it is upgraded and finalized. Until then, followers get" +
+      " only saved text, and a dead worker is noticed late.",
+  );
+}
+
+/** Whether an error says that the context was deleted or purged. */
+export function isGone(error: unknown): boolean {
+  return error instanceof NotFound || error instanceof Deleted;
+}

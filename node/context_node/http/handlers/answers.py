@@ -1,0 +1,152 @@
+"""Handlers for answers in progress: the writer's lease, live text, and the stop button."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import msgspec
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from context_node.http.calls import Call, check_content_type, send_continue
+from context_node.http.routing import CONTEXT, JSON, JSON_LINES, PATH, WRITE, WRITE_ERRORS, Routes
+from context_node.http.schema import parsing
+from context_node.http.schema.bodies import AcquireBody, StopBody
+from context_node.http.schema.queries import ReleaseQuery
+from context_node.http.schema.responses import StopResponse
+from context_node.state.api.answers import PIECE_CHARS_MAX, LeaseView, Piece, Renewal
+from context_node.state.api.errors import (
+    InvalidRequest,
+    Overloaded,
+    RateLimited,
+    TooLarge,
+    Unavailable,
+)
+
+routes = Routes("Answers", errors=WRITE_ERRORS)
+LEASE = CONTEXT + "/leases/{lease}"
+
+LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
+"""Size of the longest piece if JSON escapes each character as a surrogate pair."""
+
+PIECE_INTERVAL_S = 0.02
+"""Minimum time between two reads of pieces. It limits what one connection costs the node."""
+
+Result = TypeVar("Result")
+_SMALL_BODY: dict[str, Any] = {"is_body_optional": True, "body_bytes_max": lambda _: 1024}
+_PIECE = msgspec.json.Decoder(Piece)
+
+
+@routes.add("POST", LEASE, WRITE, PATH, **_SMALL_BODY)
+async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBody) -> LeaseView:
+    """Become the worker that answers a question.
+
+    Of the leases `TURN:WORKER` with the same turn, only one is held at a time. The others get the
+    status `lost`. The header `Context-Lease` of an append does the same without a request."""
+    call.service.leases.check_level()
+    return await call.service.leases.acquire_lease(context_id, lease, body.seq)
+
+
+@routes.add("PUT", LEASE, WRITE, PATH, is_waiting=True, is_frequent=True, **_SMALL_BODY)
+async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) -> LeaseView:
+    """Keep a lease, and learn of followers and stops.
+
+    A lease expires 12 seconds after its last renewal or save. Its answer then ends as
+    `abandoned`."""
+    leases = call.service.leases
+    leases.check_level()
+    if body.wait_s:
+        wait_s = min(body.wait_s, call.limits.request_timeout_s / 2)
+        waiting = msgspec.structs.replace(body, wait_s=wait_s)
+        with suppress(RateLimited, Overloaded):  # A lack of streams must not cost the lease.
+            return await _as_stream(call, lambda: leases.renew_lease(context_id, lease, waiting))
+    return await leases.renew_lease(context_id, lease, msgspec.structs.replace(body, wait_s=0))
+
+
+@routes.add("DELETE", LEASE, WRITE, PATH)
+async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQuery) -> None:
+    """Give up a lease, so that the question can be asked again at once.
+
+    A draft that is still open is sealed, by default as `abandoned`."""
+    call.service.leases.check_level()
+    await call.service.leases.release_lease(context_id, lease, query.seq, query.ending)
+
+
+@routes.add(
+    "POST",
+    CONTEXT + "/live",
+    WRITE,
+    PATH,
+    body=Piece,
+    body_types=(JSON_LINES, JSON),
+    is_stream=True,
+    is_waiting=True,
+)
+async def send_live_text(call: Call, context_id: str) -> None:
+    """Show the unsaved text of a draft to its followers.
+
+    Keep the request open, and write one line of JSON for each piece. Nothing is stored."""
+    check_content_type(call.request, (JSON_LINES, JSON))
+    call.service.leases.check_level()
+    await _as_stream(call, lambda: _show_pieces(call, context_id))
+
+
+@routes.add("POST", CONTEXT + "/stop", WRITE, PATH, makes_room=True, **_SMALL_BODY)
+async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopResponse:
+    """Stop the answers that are being written.
+
+    Their writers learn of it through their leases. The text so far stays, with the ending
+    `stopped`."""
+    call.service.leases.check_level()
+    return StopResponse(await call.service.leases.stop_answers(context_id, body.seq))
+
+
+async def _as_stream(call: Call, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    """Run work that mostly waits within the limits on streams. Raises `Unavailable` if the node
+    stops or the key is revoked meanwhile."""
+    with call.environment.streams.slot(call.identity, None, WRITE) as slot:
+        slot.attach(task := asyncio.create_task(work()))
+        try:
+            return await task
+        except asyncio.CancelledError:
+            if not slot.stop_reason:
+                raise
+            raise Unavailable(f"The request has ended: {slot.stop_reason}.") from None
+
+
+async def _show_pieces(call: Call, context_id: str) -> None:
+    clock, limits = call.environment.clock, call.limits
+    # Pieces are not counted against a storage limit, so such a key's pieces are never stored.
+    may_store = not call.identity.storage_bytes
+    if "Expect" in call.request.headers:
+        send_continue(call.request)
+    rest, read_at_s = b"", 0.0
+    while (chunk := await _read_chunk(call)) or rest:
+        complete, _, rest = (rest + (chunk or b"\n")).rpartition(b"\n")
+        # Each piece replaces the one before it, so only the last of a burst matters.
+        line = complete.rstrip().rpartition(b"\n")[2]
+        if max(len(line), len(rest)) > LINE_BYTES_MAX:
+            text = f"A piece may have {PIECE_CHARS_MAX} characters; save the draft instead."
+            raise TooLarge(text, field="body", bytes_max=LINE_BYTES_MAX)
+        if line:
+            piece = parsing.decode(line, _PIECE, limits.json_depth_max)
+            with suppress(Unavailable, Overloaded):  # The next piece makes up for this one.
+                await call.service.live_text.show_piece(
+                    context_id, piece, limits.message_bytes_max, may_store
+                )
+        if clock() - read_at_s < PIECE_INTERVAL_S:
+            await asyncio.sleep(PIECE_INTERVAL_S)
+        read_at_s = clock()
+
+
+async def _read_chunk(call: Call) -> bytes:
+    """The next bytes of the body; none at its end."""
+    try:
+        async with asyncio.timeout(call.limits.request_timeout_s):
+            chunk = await call.request.content.readany()
+    except (TimeoutError, HttpProcessingError, web.RequestPayloadError, ConnectionError):
+        text = "The body has stalled or broken off; begin a new request when there is text."
+        raise InvalidRequest(text, field="body") from None
+    call.environment.metrics.bytes_in += len(chunk)
+    return chunk

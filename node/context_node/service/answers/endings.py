@@ -1,0 +1,121 @@
+"""Stores the ending of an answer whose writer has not done so. It runs on the shard's leader."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from context_node.service.appends.appends import Appends
+from context_node.service.contexts.writes import Writes
+from context_node.service.history import HistoryReader
+from context_node.service.live_answers import LiveContext
+from context_node.service.lookups import require_context
+from context_node.state.api.answers import (
+    ENDING,
+    LEASE,
+    UNFINISHED,
+    Interruption,
+    is_empty_answer,
+    with_piece,
+)
+from context_node.state.api.errors import IdempotencyConflict, VersionConflict
+from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
+from context_node.state.shard.shard_state import not_found
+from context_windows import formats
+from context_windows.messages.parts import CALL_AND_RESULT, part_kind
+from context_windows.preparation.new_messages import NewMessage
+
+ALTERNATIVES_MAX = 16
+"""Number of a question's newest answers among which one with content is sought."""
+
+CANCELLED = "It was cancelled."
+"""The result of a tool call whose answer has ended. The TypeScript client writes the same."""
+
+
+@dataclass(eq=False)
+class Endings:
+    """Each method may be repeated, and raises the errors of an append."""
+
+    appends: Appends
+    writes: Writes
+    histories: HistoryReader
+
+    async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
+        """Seal a draft with the text that its followers have seen. Raises `VersionConflict` if the
+        context changes meanwhile, because that may be the writer's own last save."""
+        context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
+        if draft is None:
+            return
+        if context.meta.open_message(seq):
+            stored = msgspec.json.decode(context.recent_row(seq)[1])
+            if draft.piece is not None and draft.may_store_piece:
+                stored = with_piece(stored, draft.piece) or stored
+            request = Append([_sealed(stored, ending)], if_version=context.meta.version)
+            with suppress(IdempotencyConflict):  # It is sealed already.
+                await self.appends.append(live.id, request)
+        if seq in live.drafts:
+            # Its age, later messages or a fork have sealed it, so only its metadata can change.
+            patch = PatchMetadata({ENDING: ending, UNFINISHED: None, LEASE: None})
+            await self.writes.patch_message_metadata(live.id, seq, patch)
+            live.drafts.pop(seq, None)
+
+    async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
+        """Append an empty answer to a turn that has ended before its first word, or in a tool. No
+        window has such a message. `seq` is the turn's newest message, and so is the result."""
+        meta = require_context(live.replica, live.id).meta
+        version = meta.version
+        if not seq or meta.head_seq != seq:
+            return seq  # The chat has gone on, so the mark would stand in the wrong place.
+        newest = await self._read(live, seq)
+        if ENDING in newest["metadata"] or newest.get("erased"):
+            return seq
+        empty = NewMessage("assistant", [{"type": "text", "text": ""}], {ENDING: ending})
+        return (await self.appends.append(live.id, Append([empty], if_version=version))).last_seq
+
+    async def uncover(self, live: LiveContext, seq: int) -> None:
+        """If `seq` is an empty answer that has taken the place of another one, as after a failed
+        regeneration, make that one's branch active again."""
+        meta = require_context(live.replica, live.id).meta
+        version = meta.version
+        siblings = meta.tree.siblings([seq]).get(seq, []) if seq == meta.head_seq else []
+        if not siblings or not is_empty_answer(await self._read(live, seq)):
+            return
+        for other in reversed(siblings[-ALTERNATIVES_MAX:]):
+            if not is_empty_answer(await self._read(live, other)):
+                with suppress(VersionConflict):  # The user has moved on.
+                    choice = ChooseBranch("through", other, if_version=version)
+                    await self.writes.switch_branch(live.id, choice)
+                return
+
+    async def _read(self, live: LiveContext, seq: int) -> dict[str, Any]:
+        context = require_context(live.replica, live.id)
+        rows = await self.histories.read(live.replica, context, [(seq, seq)], bytes_max=1)
+        if not rows:
+            raise not_found(live.id)  # It was purged during the read.
+        return dict(msgspec.json.decode(rows[0][1]))
+
+
+def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
+    """The last revision of a draft."""
+    marks = UNFINISHED, LEASE
+    metadata = {name: value for name, value in stored["metadata"].items() if name not in marks}
+    message = {**stored, "parts": [_ended(part) for part in stored["parts"]]}
+    last = formats.with_metadata(message, {**metadata, ENDING: ending})
+    return NewMessage(
+        last["role"],
+        last["parts"],
+        last["metadata"],
+        id=last["id"],
+        source=last["source"] if "source" in last and formats.has_source(last) else None,
+        file_key=last.get("file_key", ""),
+    )
+
+
+def _ended(part: dict[str, Any]) -> dict[str, Any]:
+    """End a part of the AI SDK. A call that still waited would keep its message open."""
+    state = str(part.get("state"))
+    if part_kind(part) == CALL_AND_RESULT and not state.startswith("output-"):
+        kept = {name: value for name, value in part.items() if name != "approval"}
+        return {**kept, "state": "output-error", "errorText": CANCELLED}
+    return {**part, "state": "done"} if state == "streaming" else part

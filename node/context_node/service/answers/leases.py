@@ -1,0 +1,239 @@
+"""Grants, renews and expires the leases of writers, and stops their answers.
+
+A lease says that a writer is alive. When it expires, the leader ends the answer as `abandoned`. A
+lease whose id has the form `TURN:WORKER` is also a lock: only one worker gets it for each turn.
+
+The lock only saves model calls. What keeps a turn from being stored twice is the idempotency key of
+each step, so a lease that is granted twice around an election does no harm to the history.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from context_node.cluster.replication.replica import Replica
+from context_node.service.answers.endings import Endings
+from context_node.service.contexts.writes import Writes
+from context_node.service.live_answers import Lease, LiveAnswers, LiveContext
+from context_node.service.lookups import find_context
+from context_node.service.routing import On, Operations, read, write
+from context_node.state.api.answers import LEASE_LEVEL, LEASE_S, Interruption, LeaseView, Renewal
+from context_node.state.api.errors import (
+    ApiError,
+    IdempotencyConflict,
+    OutcomeUnknown,
+    Overloaded,
+    RateLimited,
+    Unavailable,
+    Unprocessable,
+    VersionConflict,
+)
+from context_node.state.api.requests import PatchMetadata
+from context_node.state.apply.checks import check_active
+
+logger = logging.getLogger("contextstore.service")
+
+TICK_S = 1.0
+
+STOP_WAIT_S = 1.0
+"""How long a stop waits for the writer's last save, which has all text that its user has seen."""
+
+LEASES_MAX = 256
+"""Maximum number of leases that are held for one context."""
+
+ATTEMPTS_MAX = 8
+"""How often an ending is tried in a row while other writes change the context."""
+
+
+@dataclass(kw_only=True, eq=False)
+class Leases(Operations):
+    """The operations on leases. Call `check_level` first. Each raises `ContextNotFound` and
+    `ContextTombstoned`."""
+
+    answers: LiveAnswers
+    endings: Endings
+    writes: Writes
+    level: Callable[[], int]
+    _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """By shard: the Raft term in which this node leads it, and for how many ticks it has."""
+
+    def check_level(self) -> None:
+        """Raise `Unprocessable` while the cluster may have nodes that know no leases."""
+        if self.level() < LEASE_LEVEL:
+            raise Unprocessable(
+                "Leases, live text and stops begin when the cluster's upgrade is finalized. Run"
+                " `contextstore cluster finalize` once all nodes have the new version."
+            )
+
+    @write(On.SHARD_LEADER)
+    async def acquire_lease(self, context_id: str, lease_id: str, seq: int) -> LeaseView:
+        """Take a lease for the turn whose newest message is `seq`, or keep it. Its status is `lost`
+        if another worker has the turn. Raises `RateLimited` above `LEASES_MAX`."""
+        live = await self._find(context_id, lease_id)
+        if (lease := live.leases.get(lease_id)) is not None and lease.status != "lost":
+            lease.idle_ticks, lease.seq = 0, seq
+            return live.view(lease_id)
+        turn = _turn_of(lease_id)
+        earlier = [each for name, each in live.leases.items() if turn and _turn_of(name) == turn]
+        if any(each.status != "lost" for each in earlier):
+            return LeaseView("lost")
+        _add(live, lease_id).seq = seq  # It keeps other workers out during the wait below.
+        is_granted = False
+        try:
+            is_granted = not turn or bool(earlier) or await self._is_free(live, lease_id)
+        finally:
+            if not is_granted:
+                live.leases.pop(lease_id, None)
+        return live.view(lease_id) if is_granted else LeaseView("lost")
+
+    @read(On.SHARD_LEADER)
+    async def renew_lease(self, context_id: str, lease_id: str, known: Renewal) -> LeaseView:
+        """Keep a lease, and wait as `known` asks. An unknown lease is taken on trust, because an
+        earlier leader may have granted it."""
+        live = await self._find(context_id, lease_id)
+        lease = live.leases.get(lease_id) or _add(live, lease_id)
+        if lease.status != "lost":
+            lease.idle_ticks, lease.seq = 0, max(lease.seq, known.seq)
+        expected = LeaseView("held", known.followed, known.draft_seq)
+        wait_s = known.wait_s if self.router is None else min(known.wait_s, self.router.wait_s_max)
+        await live.wait_until(
+            lambda: lease_id not in live.leases or live.view(lease_id) != expected, wait_s
+        )
+        return live.view(lease_id)
+
+    @write(On.SHARD_LEADER)
+    async def release_lease(
+        self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
+    ) -> None:
+        """Give up a lease, so that another worker can take its turn at once. `seq` is the turn's
+        newest message. `ending` is stored unless the answer has one."""
+        live = await self._find(context_id, lease_id)
+        lease = live.leases.get(lease_id) or _add(live, lease_id)
+        if lease.status != "lost":  # Otherwise another worker may be at the same message.
+            lease.seq = max(lease.seq, seq)
+            await self._end(live, lease_id, ending)
+
+    @write(On.SHARD_LEADER)
+    async def stop_answers(self, context_id: str, seq: int | None) -> int:
+        """Stop the answer with the draft `seq`, or all answers in progress, and return their
+        number. Their drafts are sealed when this returns."""
+        live = await self._find(context_id, None)
+        seqs = [each for each in live.drafts if seq in (None, each)]
+        writers = {live.drafts[each].lease_id for each in seqs}
+        stopped = [
+            lease
+            for name, lease in live.leases.items()
+            if lease.status != "lost" and (seq is None or name in writers)
+        ]
+        for lease in stopped:
+            lease.status = "stopped"
+        live.notify()
+        await live.wait_until(lambda: live.drafts.keys().isdisjoint(seqs), STOP_WAIT_S)
+        for lease_id in sorted(writers):
+            if live.seqs_of(lease_id):
+                await self._end(live, lease_id, "stopped")
+        return len(stopped)
+
+    async def keep_expiring(self) -> None:
+        """End the answers whose leases expire, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                await asyncio.sleep(TICK_S)
+                for live, lease_id in self._tick():
+                    live.leases[lease_id].idle_ticks = 0  # The next tick must not end it again.
+                    tasks.create_task(self._expire(live, lease_id))
+
+    def _tick(self) -> list[tuple[LiveContext, str]]:
+        has_leases = self.level() >= LEASE_LEVEL
+        led = [each for each in self.shards.all() if each.leads and has_leases]
+        self._tenures = {each.shard: (each.group.term, self._tenure(each) + 1) for each in led}
+        expired = []
+        for live in list(self.answers.contexts.values()):
+            if self.shards.held(live.replica.shard) is not live.replica:
+                live.drafts.clear()  # The replica has moved, or a snapshot has replaced it.
+            # Writers need time to find a new leader, or to learn that leases have begun.
+            is_settled = self._tenure(live.replica) > LEASE_S
+            expired += [(live, lease_id) for lease_id in live.tick(has_leases=is_settled)]
+            if not (live.drafts or live.leases):
+                del self.answers.contexts[live.id]
+        return expired
+
+    def _tenure(self, replica: Replica) -> int:
+        """The number of ticks for which this node has granted the leases of a shard."""
+        term, ticks = self._tenures.get(replica.shard, (0, 0))
+        return ticks if replica.leads and term == replica.group.term else 0
+
+    async def _find(self, context_id: str, lease_id: str | None) -> LiveContext:
+        """Only a call about an unknown lease pays for a read barrier."""
+        live = self.answers.contexts.get(context_id)
+        if live and lease_id in live.leases and live.replica is self.shards.replica_for(context_id):
+            return live
+        replica, context = await find_context(self.shards, context_id)
+        check_active(context)
+        self.answers.discover(replica, context)
+        live = self.answers.of(replica, context_id)
+        live.lease_drafts()
+        return live
+
+    async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
+        """Whether no worker can still hold this turn from an earlier leader. The first worker of a
+        turn uses up an idempotency key, so a new question never waits after an election."""
+        # The patch changes nothing: it removes a field that never existed. Clients make the same
+        # request while the cluster has no leases.
+        claim = PatchMetadata({f"lease {lease_id}": None}, key=f"lease-{_turn_of(lease_id)}")
+        try:
+            await self.writes.patch_metadata(live.id, claim)
+        except IdempotencyConflict:
+            return self._tenure(live.replica) > LEASE_S
+        return True
+
+    async def _expire(self, live: LiveContext, lease_id: str) -> None:
+        if (lease := live.leases.get(lease_id)) is None:
+            return
+        try:
+            await live.replica.read_barrier()  # A deposed leader gets no renewals.
+            if live.replica.leads:
+                is_stopped = lease.status == "stopped"
+                await self._end(live, lease_id, "stopped" if is_stopped else "abandoned")
+        except (Unavailable, Overloaded, OutcomeUnknown):
+            lease.idle_ticks = LEASE_S  # The next tick tries again.
+        except Exception as error:  # One answer must not end the node.
+            logger.warning(
+                "the ending of an abandoned answer was not stored",
+                exc_info=not isinstance(error, ApiError),
+                extra={"event": "ending_failed", "context_id": live.id, "reason": str(error)},
+            )
+            lease.status = "lost"
+            for seq in live.seqs_of(lease_id):
+                del live.drafts[seq]
+
+    async def _end(self, live: LiveContext, lease_id: str, ending: Interruption | None) -> None:
+        """Store the ending first and free the turn last, so that the next worker sees it."""
+        lease = live.leases.setdefault(lease_id, Lease())
+        for _ in range(ATTEMPTS_MAX):
+            with suppress(VersionConflict):
+                for seq in (drafts := live.seqs_of(lease_id)):
+                    await self.endings.seal(live, seq, ending or "abandoned")
+                if ending is not None and _turn_of(lease_id) and not drafts:
+                    lease.seq = await self.endings.mark(live, lease.seq, ending)
+                await self.endings.uncover(live, lease.seq)
+                lease.status, lease.idle_ticks = "lost", 0
+                return live.notify()
+        raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
+
+
+def _turn_of(lease_id: str) -> str:
+    """The turn that a lease locks; empty if it locks none."""
+    return lease_id.rpartition(":")[0]
+
+
+def _add(live: LiveContext, lease_id: str) -> Lease:
+    if sum([each.status != "lost" for each in live.leases.values()]) >= LEASES_MAX:
+        raise RateLimited(
+            f"A context may have {LEASES_MAX} answers in progress; finish some first.",
+            retry_after_s=1,
+        )
+    lease = live.leases[lease_id] = Lease()
+    return lease

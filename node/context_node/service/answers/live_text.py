@@ -1,0 +1,105 @@
+"""Carries the text that is written between two saves of a draft to its followers, without Raft.
+
+The writer sends each piece to the shard's leader. A node with followers of its own asks the leader
+for the next piece, with one waiting call for each draft however many follow it. That call also
+tells the leader that the draft is followed.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from context_node.service.live_answers import LiveAnswers, LiveContext
+from context_node.service.lookups import require_context
+from context_node.service.routing import On, Operations, read
+from context_node.state.api.answers import LEASE_LEVEL, Piece
+from context_node.state.api.errors import ApiError, MessageNotFound, TooLarge
+
+WATCH_S = 2
+"""Maximum time that a node waits for a piece before it asks again."""
+
+RETRY_S = 0.25
+"""Pause after a call that has failed, as it does during an election."""
+
+
+@dataclass(kw_only=True, eq=False)
+class LiveText(Operations):
+    """The operations on live text. Each raises `MessageNotFound` if the message is no draft."""
+
+    answers: LiveAnswers
+    level: Callable[[], int]
+    _relayed: set[tuple[LiveContext, int]] = field(default_factory=set)
+
+    @read(On.SHARD_LEADER)
+    async def show_piece(
+        self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
+    ) -> None:
+        """Show a piece to the followers of its draft. `may_store` is `Draft.may_store_piece`.
+        Raises `TooLarge` if the draft could not be saved with it."""
+        live = self._with_draft(context_id, piece.seq)
+        draft = live.drafts[piece.seq]
+        if draft.size_bytes + len(piece.text.encode()) > message_bytes_max:
+            raise TooLarge(
+                f"With this text, the message would have more than {message_bytes_max} bytes.",
+                field="text",
+                bytes_max=message_bytes_max,
+            )
+        draft.may_store_piece = may_store
+        live.show(piece)
+
+    @read(On.SHARD_LEADER)
+    async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
+        """Return a draft's live text as soon as it differs from `known`, or after `WATCH_S`."""
+        live = self._with_draft(context_id, seq)
+        draft = live.drafts[seq]
+        draft.watched_ticks = 2 * WATCH_S
+        live.notify()
+        await live.wait_until(lambda: draft.piece != known or not live.replica.leads, WATCH_S)
+        return self.answers.piece(context_id, seq)  # It may have been erased during the wait.
+
+    async def keep_relaying(self) -> None:
+        """Fetch live text for the followers on this node, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                with suppress(TimeoutError):  # Nothing announces that a leadership has moved.
+                    async with asyncio.timeout(1):
+                        await self.answers.needs_relay.wait()
+                self.answers.needs_relay.clear()
+                for live in self.answers.contexts.values():
+                    for seq in live.drafts:
+                        if (live, seq) not in self._relayed and self._needs_relay(live, seq):
+                            self._relayed.add((live, seq))
+                            tasks.create_task(self._relay(live, seq))
+
+    def _needs_relay(self, live: LiveContext, seq: int) -> bool:
+        is_followed = seq in live.drafts and bool(live.subscriptions)
+        return is_followed and not live.replica.leads and self.level() >= LEASE_LEVEL
+
+    async def _relay(self, live: LiveContext, seq: int) -> None:
+        piece = None
+        try:
+            while self._needs_relay(live, seq):
+                try:
+                    piece = await self.watch_draft(live.id, seq, piece)
+                except ApiError:
+                    await asyncio.sleep(RETRY_S)
+                    continue
+                if piece is not None and seq in live.drafts and piece != live.drafts[seq].piece:
+                    live.show(piece)
+        finally:
+            self._relayed.remove((live, seq))
+
+    def _with_draft(self, context_id: str, seq: int) -> LiveContext:
+        live = self.answers.contexts.get(context_id)
+        if live is None or seq not in live.drafts:
+            replica = self.shards.replica_for(context_id)
+            self.answers.discover(replica, require_context(replica, context_id))
+            live = self.answers.of(replica, context_id)
+        if seq not in live.drafts:
+            raise MessageNotFound(
+                f'Message {seq} is no draft. A draft is saved with "open": true and the metadata'
+                ' "unfinished": true, until it ends or is erased.',
+                seq=seq,
+            )
+        return live

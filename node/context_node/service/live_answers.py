@@ -1,0 +1,240 @@
+"""What a node remembers about the answers in progress: their drafts, leases and live text.
+
+Every replica knows the drafts, because it applies their saves. Only the leader of a shard has its
+leases. A new leader gives each draft a fresh lease, as etcd does after an election.
+
+Time is counted in ticks of one second, not read from a clock. So a node that was paused does not
+expire the leases whose renewals are waiting in its sockets.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, get_args
+
+import msgspec
+
+from context_node.cluster.replication.replica import Replica
+from context_node.state.api.answers import (
+    ENDING,
+    LEASE,
+    LEASE_S,
+    UNFINISHED,
+    Ending,
+    LeaseStatus,
+    LeaseView,
+    Piece,
+)
+from context_node.state.shard.context import ACTIVE, BodyRow, Context
+from context_node.state.shard.open_messages import OPEN_MS
+from context_node.state.shard.shard_state import Event
+
+UNLEASED_TICKS = OPEN_MS // 1000
+"""How long a draft may go without a save if its writer cannot hold a lease, as in 0.2."""
+
+
+@dataclass(slots=True)
+class Lease:
+    """A writer's claim to be at work on an answer."""
+
+    status: LeaseStatus = "held"
+    """A lost lease is remembered for `LEASE_S`, so that a late renewal cannot revive it."""
+    idle_ticks: int = 0
+    seq: int = 0
+    """The newest message of its turn."""
+
+
+@dataclass(slots=True)
+class Draft:
+    """An answer that is saved in part."""
+
+    lease_id: str
+    """Empty if it names no lease."""
+    size_bytes: int = 0
+    piece: Piece | None = None
+    may_store_piece: bool = False
+    """Whether the node may add `piece` to the message when it ends the answer itself."""
+    watched_ticks: int = 0
+    """For how much longer it counts as followed on another node."""
+
+
+class LiveContext:
+    """The answers in progress of one context."""
+
+    def __init__(self, replica: Replica, context_id: str) -> None:
+        self.replica, self.id = replica, context_id
+        self.drafts: dict[int, Draft] = {}
+        """By seq."""
+        self.leases: dict[str, Lease] = {}
+        """By id."""
+        self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
+
+    @property
+    def subscriptions(self) -> list[Any]:
+        """The streams that follow the context on this node."""
+        return self.replica.followed.get(self.id, [])
+
+    def seqs_of(self, lease_id: str) -> list[int]:
+        """The drafts that name this lease."""
+        return [seq for seq, draft in self.drafts.items() if draft.lease_id == lease_id]
+
+    def view(self, lease_id: str) -> LeaseView:
+        """What the holder of a lease is told."""
+        # A node forgets its leases when it stops leading. The holder then asks the next leader.
+        status = self.leases.get(lease_id, Lease()).status
+        seq = max(self.seqs_of(lease_id), default=0)
+        is_followed = bool(seq and (self.subscriptions or self.drafts[seq].watched_ticks))
+        return LeaseView(status, is_followed, seq)
+
+    def lease_drafts(self) -> None:
+        """Give a lease to each draft that was saved under an earlier leader."""
+        for seq, draft in self.drafts.items():
+            if draft.lease_id not in self.leases:
+                self.leases[draft.lease_id] = Lease(seq=seq)
+
+    def show(self, piece: Piece) -> None:
+        """Pass the live text of one of `drafts` to its followers, here and on other nodes."""
+        self.drafts[piece.seq].piece = piece
+        for subscription in self.subscriptions:
+            subscription.notify_piece(piece.seq)
+        self.notify()
+
+    async def wait_until(self, condition: Callable[[], bool], timeout_s: float) -> None:
+        """Return when `condition` holds after a `notify`, or after the timeout."""
+        if condition() or not timeout_s:
+            return
+        self._waiters[done := asyncio.Event()] = condition
+        timer = asyncio.get_running_loop().call_later(timeout_s, done.set)
+        try:
+            await done.wait()
+        finally:
+            timer.cancel()
+            del self._waiters[done]
+
+    def notify(self) -> None:
+        """Call this after any change. It wakes only the tasks whose condition holds."""
+        for done, condition in self._waiters.items():
+            if condition():
+                done.set()
+
+    def tick(self, *, has_leases: bool) -> list[str]:
+        """Let one second pass, and return the ids of the leases that have expired. `has_leases` is
+        false while writers may not have been able to renew them here."""
+        for draft in self.drafts.values():
+            draft.watched_ticks = max(0, draft.watched_ticks - 1)
+        if self.replica.leads:
+            self.lease_drafts()
+        else:
+            self.leases.clear()
+        expired = []
+        for lease_id, lease in list(self.leases.items()):
+            lease.idle_ticks += 1
+            if lease.idle_ticks <= (LEASE_S if has_leases and lease_id else UNLEASED_TICKS):
+                continue
+            if lease.status == "lost" and not self.seqs_of(lease_id):
+                del self.leases[lease_id]
+            else:
+                expired.append(lease_id)
+        self.notify()
+        return expired
+
+
+class _Marks(msgspec.Struct):
+    """A stored message, without the cost of decoding its parts."""
+
+    metadata: dict[str, Any]
+
+
+_decode_marks = msgspec.json.Decoder(_Marks).decode
+_LEASED, _UNFINISHED = b'"lease":', b'"unfinished":true'
+_ENDINGS = get_args(Ending)
+
+
+class LiveAnswers:
+    """The `LiveContext` of each context on this node that has a draft or a lease."""
+
+    def __init__(self) -> None:
+        self.contexts: dict[str, LiveContext] = {}
+        self.endings = Counter[str](dict.fromkeys(_ENDINGS, 0))
+        """The number of answers that have ended in the shards that this node led, by ending."""
+        self.needs_relay = asyncio.Event()
+        """Set when this node may have to fetch the live text of another draft from its leader."""
+
+    def count_led(self) -> int:
+        """The number of drafts in the shards that this node leads."""
+        return sum([len(live.drafts) for live in self.contexts.values() if live.replica.leads])
+
+    def of(self, replica: Replica, context_id: str) -> LiveContext:
+        """Return the record of a context, which is new if the context or its replica is."""
+        live = self.contexts.get(context_id)
+        if live is None or live.replica is not replica:
+            live = self.contexts[context_id] = LiveContext(replica, context_id)
+        return live
+
+    def piece(self, context_id: str, seq: int) -> Piece | None:
+        """The live text of a message, if it has any."""
+        live = self.contexts.get(context_id)
+        return live.drafts[seq].piece if live is not None and seq in live.drafts else None
+
+    def discover(self, replica: Replica, context: Context, read: Iterable[BodyRow] = ()) -> None:
+        """Look for drafts whose saves this process has not applied, so that their readers do not
+        wait for ever. A restart or a snapshot leaves open ones. A fork or an import leaves sealed
+        ones, which are found among the rows that were just `read`."""
+        if context.meta.status != ACTIVE:
+            return
+        opened = [context.recent_row(each.seq)[:2] for each in context.meta.opened]
+        copied = [row for row in read if _UNFINISHED in row[1] and _LEASED in row[1]]
+        for seq, body in opened + copied:
+            if seq not in self.of(replica, context.id).drafts:
+                self._note_message(replica, context.id, seq, body)
+
+    def note_follower(self, replica: Replica, context: Context) -> None:
+        """A stream has begun to follow a context on this node."""
+        self.discover(replica, context)
+        if (live := self.contexts.get(context.id)) is not None:
+            self._note_change(live)
+
+    def note(self, replica: Replica, event: Event) -> None:
+        """Follow an event that a replica has applied, before the subscriptions get it."""
+        if event.kind == "message":
+            context = replica.machine.contexts[event.context_id]
+            # Only the first body can be a revision. The others end the history.
+            first_new = context.meta.last_seq - len(event.bodies) + 1
+            for index, body in enumerate(event.bodies):
+                seq = first_new + index if index else event.first_seq
+                is_open = context.meta.open_message(seq) is not None
+                self._note_message(replica, context.id, seq, body if is_open else b"")
+                if b'"ending":' in body and replica.leads:
+                    self._count_ending(body)
+        if (live := self.contexts.get(event.context_id)) is None:
+            return
+        is_patched = event.kind == "metadata" and _UNFINISHED not in event.metadata
+        if is_patched or event.kind == "message_erased":
+            live.drafts.pop(event.first_seq, None)
+        elif event.kind in ("purged", "tombstoned"):
+            live.drafts.clear()
+            live.leases.clear()
+        self._note_change(live)
+
+    def _note_message(self, replica: Replica, context_id: str, seq: int, body: bytes) -> None:
+        metadata = _decode_marks(body).metadata if _UNFINISHED in body else {}
+        if metadata.get(UNFINISHED) is not True:
+            if context_id in self.contexts:
+                self.contexts[context_id].drafts.pop(seq, None)
+            return
+        live, named = self.of(replica, context_id), metadata.get(LEASE)
+        draft = live.drafts.setdefault(seq, Draft(""))
+        draft.lease_id, draft.size_bytes = named if type(named) is str else "", len(body)
+        if replica.leads:
+            lease = live.leases.setdefault(draft.lease_id, Lease())
+            lease.idle_ticks, lease.seq = 0, max(lease.seq, seq)
+
+    def _count_ending(self, body: bytes) -> None:
+        if (ending := _decode_marks(body).metadata.get(ENDING)) in _ENDINGS:
+            self.endings[str(ending)] += 1
+
+    def _note_change(self, live: LiveContext) -> None:
+        live.notify()
+        if live.drafts and live.subscriptions and not live.replica.leads:
+            self.needs_relay.set()

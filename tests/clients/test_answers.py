@@ -1,0 +1,219 @@
+"""Every streamed answer has an ending, and all its readers learn of it: in both clients.
+
+Each test runs the three ways at once, because it mostly waits for a lease."""
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from contextstore import AsyncContext, AsyncStore
+from support.clients.answer_workers import ENDLESS, WAYS, Worker, running_worker, said
+from support.clients.typescript_client import build_client
+from support.machine.missing import skip_outside_ci
+from support.machine.waiting import until
+from support.nodes.processes import RunningNode
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class Scene:
+    """A chat, the app that writes its answer, and another instance of that app."""
+
+    chat: AsyncContext
+    writer: Worker
+    other: Worker
+
+    @property
+    def id(self) -> str:
+        return self.chat.id
+
+    async def answers(self, branch: Any = "active") -> list[tuple[str, str]]:
+        """The text and the ending of each stored answer that has one."""
+        return [
+            ("".join(part.get("text", "") for part in each["parts"]), each["metadata"]["ending"])
+            async for each in self.chat.history(branch=branch)
+            if "ending" in each["metadata"]
+        ]
+
+
+Play = Callable[..., Awaitable[object]]
+
+
+@pytest.fixture
+def in_each_way(node: RunningNode, chat: Any) -> Play:
+    if missing := build_client():
+        skip_outside_ci(missing)
+
+    async def play(way: str, check: Play, writer_url: str) -> None:
+        async with (
+            AsyncStore(node.url) as store,
+            running_worker(way, writer_url) as writer,
+            running_worker(way, node.url) as other,
+        ):
+            try:
+                await check(Scene(store.context(f"{chat.id}-{way}"), writer, other))
+            except Exception as error:
+                error.add_note(f"in the way {way}")
+                raise
+
+    async def play_all(check: Play, writer_url: str = node.url) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            for way in WAYS:
+                tasks.create_task(play(way, check, writer_url))
+
+    return play_all
+
+
+async def test_a_stop_leaves_the_same_text_in_both_tabs_and_in_the_store(in_each_way: Play) -> None:
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=ENDLESS).shown()
+        followed = scene.other.follow(scene.id)
+        await until(lambda: len(followed.texts) > 15, "live text", 60)
+
+        await scene.other.stop(scene.id).done()
+
+        for job in await asked.done(), await followed.done():
+            assert (await scene.answers(), job.error) == ([(job.text, job.ending)], None)
+        assert asked.ending == "stopped"
+        assert all(after.startswith(before) for before, after in pairwise(followed.texts))
+        assert (await scene.chat.page()).messages[1]["revision"] < len(followed.texts)
+
+    await in_each_way(check)
+
+
+async def test_a_failed_answer_is_marked_and_an_empty_one_hides_nothing(in_each_way: Play) -> None:
+    async def check(scene: Scene) -> None:
+        assert (await scene.writer.ask(scene.id, reason="error").done()).error
+        assert await scene.answers() == [(said(5), "failed")]
+        assert (await scene.other.ask(scene.id, words=3).done()).has_asked
+        await scene.writer.ask(scene.id, question="q2", reason="length").done()
+        good = [(said(3), "completed"), (said(5), "length")]
+        assert await scene.answers() == good
+
+        again = await scene.writer.ask(scene.id, regenerate="r", words=0, reason="error").done()
+
+        assert again.error and await scene.answers() == good
+        assert (await scene.answers("all"))[-1] == ("", "failed")
+
+    await in_each_way(check)
+
+
+@pytest.mark.parametrize("tool_s", [0, pytest.param(600, marks=pytest.mark.full)])
+async def test_h9_readers_learn_that_a_writer_was_killed(in_each_way: Play, tool_s: int) -> None:
+    async def check(scene: Scene) -> None:
+        asked = scene.writer.ask(scene.id, words=ENDLESS, tool_s=tool_s)
+        await until(lambda: asked.has_asked, "the model's call", 60)
+        followed = await scene.other.follow(scene.id).shown(0 if tool_s else 10)
+        async with aclosing(scene.chat.follow()) as saves:
+            while tool_s and "c1" not in str((await anext(saves))["parts"]):
+                pass
+
+        scene.writer.process.kill()
+
+        await followed.done()
+        assert await scene.answers() == [(followed.text, "abandoned")]
+        assert followed.ending == "abandoned" and followed.text == max(followed.texts, key=len)
+        assert (await scene.other.ask(scene.id).done()).has_asked
+        assert await scene.answers() == [(said(5), "completed")]
+
+    await in_each_way(check)
+
+
+@pytest.mark.full
+async def test_a_second_tab_gets_the_answer_after_a_tool_of_135_seconds(in_each_way: Play) -> None:
+    async def check(scene: Scene) -> None:
+        asked = scene.writer.ask(scene.id, tool_s=135)
+        await until(lambda: asked.has_asked, "the model's call", 60)
+        for job in scene.other.follow(scene.id), scene.other.ask(scene.id):
+            await job.done()
+            assert (job.text, job.has_asked, job.error) == (said(5), False, None)
+        assert await scene.answers("all") == [(said(5), "completed")]
+
+    await in_each_way(check)
+
+
+@pytest.mark.full
+async def test_a_writer_that_was_taken_for_dead_still_stores_its_answer(in_each_way: Play) -> None:
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=60).shown(20)
+        scene.writer.process.send_signal(signal.SIGSTOP)
+        assert (await scene.other.follow(scene.id).done()).ending == "abandoned"
+        scene.writer.process.send_signal(signal.SIGCONT)
+
+        assert (await asked.done()).error is None
+        assert await scene.answers() == [(said(60), "completed")]
+
+    await in_each_way(check)
+
+
+@pytest.mark.full
+async def test_the_user_gets_every_word_while_the_node_is_paused(
+    in_each_way: Play, node: RunningNode
+) -> None:
+    together = asyncio.Barrier(len(WAYS))
+
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=400).shown()  # It outlasts a lease.
+        await together.wait()
+        node.send(signal.SIGSTOP)
+        try:
+            await asked.shown(400)
+            await together.wait()
+        finally:
+            node.send(signal.SIGCONT)
+
+        assert (await asked.done()).error is None
+        assert await scene.answers("all") == [(said(400), "completed")]
+
+    await in_each_way(check)
+
+
+@pytest.mark.full
+async def test_h8_an_erasure_ends_the_answer_and_nothing_brings_it_back(in_each_way: Play) -> None:
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=ENDLESS).shown()
+        await scene.other.follow(scene.id).shown(10)
+        await scene.chat.erase_message(2)
+        await asked.done()
+        assert [each["parts"] async for each in scene.chat.history(branch="all")][1:] == [[]]
+
+    await in_each_way(check)
+
+
+@asynccontextmanager
+async def buffering_proxy(url: str) -> AsyncIterator[str]:
+    """It reads each request whole before it passes it on, as nginx does by default."""
+
+    async def forward(request: web.BaseRequest) -> web.Response:
+        headers = {k: v for k, v in request.headers.items() if k.lower() != "transfer-encoding"}
+        target, body = url + request.raw_path, await request.read()
+        async with session.request(request.method, target, headers=headers, data=body) as response:
+            return web.Response(status=response.status, body=await response.read())
+
+    async with aiohttp.ClientSession() as session, RawTestServer(forward) as server:
+        yield str(server.make_url(""))
+
+
+@pytest.mark.full
+async def test_behind_a_proxy_that_buffers_followers_get_each_save(
+    in_each_way: Play, node: RunningNode
+) -> None:
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=ENDLESS).shown()
+        followed = scene.other.follow(scene.id)
+        await until(lambda: len(followed.texts) > 3, "three saves", 60)
+        await scene.other.stop(scene.id).done()
+        assert (await asked.done()).text == (await followed.done()).text
+
+    async with buffering_proxy(node.url) as url:
+        await in_each_way(check, url)
