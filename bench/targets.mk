@@ -8,6 +8,9 @@ part = $(or $(filter $(2),$(firstword $(ARGS))),$(1)).py $(if $(DATA),--data "$(
 bench-step: setup ## Compare an agent's step with a table in Postgres (20 min; 1 min with ARGS="--sizes 100k --formats openai --ways python"), or measure disk and memory (ARGS=footprint)
 	$(WITH) postgres,node $(BIN)/python bench/report/$(call part,report,footprint)
 
+bench-answers: setup ## Compare the CPU time of streamed answers with 0.2, and with Postgres and Redis (12 min; 3 min with ARGS="--nodes 1 --ways python"), or raise their number until a node is full (ARGS=--capacity; 5 min)
+	$(WITH) postgres,node,redis $(BIN)/python bench/answers/answers.py $(if $(DATA),--data "$(DATA)") $(ARGS)
+
 bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 4 min; 2 min with ARGS=--quick; medians with ARGS="--turns 6")
 	$(BIN)/python bench/cluster/overload.py $(ARGS)
 

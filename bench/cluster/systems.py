@@ -127,11 +127,17 @@ def until_ready(check: Any, what: str) -> Any:
 
 @contextlib.contextmanager
 def our_nodes(
-    folder: Path, *settings: str, command: Path = OUR_COMMAND, nodes: int = NODES
+    folder: Path,
+    *settings: str,
+    command: Path = OUR_COMMAND,
+    nodes: int = NODES,
+    all_ports: list[int] | None = None,
 ) -> Iterator[tuple[list[int], list[subprocess.Popen[bytes]]]]:
     """Run an empty cluster of Context Store with up to three replicas of every shard. Yields the
-    ports and the processes of its nodes. `command` is the `contextstore` of another version."""
-    ports, peers = [free_port() for _ in range(nodes)], [free_port() for _ in range(nodes)]
+    ports and the processes of its nodes. `command` is the `contextstore` of another version.
+    With the same folder and `all_ports`, two for each node, an earlier cluster starts again."""
+    all_ports = all_ports or [free_port() for _ in range(2 * nodes)]
+    ports, peers = all_ports[:nodes], all_ports[nodes:]
     commands = [
         [
             str(command),
