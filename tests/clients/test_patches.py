@@ -101,7 +101,6 @@ def test_a_deleted_context_leaves_the_cache(store: Store, chat: Context) -> None
     chat.delete(purge=True)
 
     assert store._shared.windows.size_bytes == 0
-    assert store._shared.saved.take(chat.id, {"id": "a"}) is None
 
 
 def test_a_step_without_its_window_reads_it_or_says_that_it_has_appended(

@@ -36,7 +36,7 @@ class SlowStore:
             yield json.dumps(text).encode()
 
         async with self._gate.admitted("key", None, body()):
-            chat = Chat([*turn, turn[0]], turn[1:], "openai", bill, {}, {})
+            chat = Chat([*turn, turn[0]], turn[1:], "openai", bill, {}, {}, {})
             self._recorder.record(self._tenant, chat)
 
     async def _search(self, *arguments: object, **options: object) -> None:

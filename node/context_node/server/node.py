@@ -401,13 +401,13 @@ class Node:
         self.tasks.spawn(self.expiry.run(), "expiry")
         self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
-        self.tasks.spawn(self.service.leases.keep_expiring(), "leases")
+        self.tasks.spawn(self.service.leases.keep_expiring(self.tasks.spawn), "leases")
         if self.cluster is None:
             await self.service.policies.reconcile()
         else:
             self.cluster.take_part()
             self.tasks.spawn(self.service.policies.keep_copying(), "policies")
-            self.tasks.spawn(self.service.live_text.keep_relaying(), "live text")
+            self.tasks.spawn(self.service.live_text.keep_relaying(self.tasks.spawn), "live text")
         self.state.open()
 
     async def stop(self, failure: BaseException | None = None) -> None:

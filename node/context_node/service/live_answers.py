@@ -9,7 +9,7 @@ expire the leases whose renewals are waiting in its sockets.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any, get_args
 
@@ -29,6 +29,9 @@ from context_node.state.api.answers import (
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import Event
+
+Spawn = Callable[[Coroutine[Any, Any, None], str], None]
+"""Runs a coroutine as a named task of the node, which cancels it when it stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
 """How long a draft may go without a save if its writer cannot hold a lease, as in 0.2."""

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.endings import Endings
 from context_node.service.contexts.writes import Writes
-from context_node.service.live_answers import Lease, LiveAnswers, LiveContext
+from context_node.service.live_answers import Lease, LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.answers import LEASE_LEVEL, LEASE_S, Interruption, LeaseView, Renewal
@@ -136,14 +136,13 @@ class Leases(Operations):
                 await self._end(live, lease_id, "stopped")
         return len(stopped)
 
-    async def keep_expiring(self) -> None:
+    async def keep_expiring(self, spawn: Spawn) -> None:
         """End the answers whose leases expire, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            while True:
-                await asyncio.sleep(TICK_S)
-                for live, lease_id in self._tick():
-                    live.leases[lease_id].idle_ticks = 0  # The next tick must not end it again.
-                    tasks.create_task(self._expire(live, lease_id))
+        while True:
+            await asyncio.sleep(TICK_S)
+            for live, lease_id in self._tick():
+                live.leases[lease_id].idle_ticks = 0  # The next tick must not end it again.
+                spawn(self._expire(live, lease_id), "expired lease")
 
     def _tick(self) -> list[tuple[LiveContext, str]]:
         has_leases = self.level() >= LEASE_LEVEL

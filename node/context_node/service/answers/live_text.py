@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from context_node.service.live_answers import LiveAnswers, LiveContext
+from context_node.service.live_answers import LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import require_context
 from context_node.service.routing import On, Operations, read
 from context_node.state.api.answers import LEASE_LEVEL, Piece
@@ -58,19 +58,18 @@ class LiveText(Operations):
         await live.wait_until(lambda: draft.piece != known or not live.replica.leads, WATCH_S)
         return self.answers.piece(context_id, seq)  # It may have been erased during the wait.
 
-    async def keep_relaying(self) -> None:
+    async def keep_relaying(self, spawn: Spawn) -> None:
         """Fetch live text for the followers on this node, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            while True:
-                with suppress(TimeoutError):  # Nothing announces that a leadership has moved.
-                    async with asyncio.timeout(1):
-                        await self.answers.needs_relay.wait()
-                self.answers.needs_relay.clear()
-                for live in self.answers.contexts.values():
-                    for seq in live.drafts:
-                        if (live, seq) not in self._relayed and self._needs_relay(live, seq):
-                            self._relayed.add((live, seq))
-                            tasks.create_task(self._relay(live, seq))
+        while True:
+            with suppress(TimeoutError):  # Nothing announces that a leadership has moved.
+                async with asyncio.timeout(1):
+                    await self.answers.needs_relay.wait()
+            self.answers.needs_relay.clear()
+            for live in self.answers.contexts.values():
+                for seq in live.drafts:
+                    if (live, seq) not in self._relayed and self._needs_relay(live, seq):
+                        self._relayed.add((live, seq))
+                        spawn(self._relay(live, seq), "relay")
 
     def _needs_relay(self, live: LiveContext, seq: int) -> bool:
         is_followed = seq in live.drafts and bool(live.subscriptions)
