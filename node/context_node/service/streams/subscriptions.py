@@ -41,6 +41,9 @@ from context_windows.messages.file_stubs import SIGN, may_have_files
 from context_windows.messages.parts import encode_json
 
 MESSAGES_PER_PULL = 100
+REPEATED_BYTES_MAX = 32 << 10
+"""Size of a message above which its saves are sent as deltas."""
+
 BYTES_PER_PULL = 256 << 10
 """Size at which a pull ends early. A subscription holds at most this much and one message more."""
 
@@ -116,7 +119,7 @@ class Subscription:
         if meta is not None:
             self._is_switched |= meta.tree.switched_version != self._tree.switched_version
             self._tree, self._head, self._has_open = meta.tree, meta.head_seq, bool(meta.opened)
-        if event.grown and not event.is_delta:
+        if event.grown and not (event.is_delta or self._frames.is_large):
             self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
             self._revised[event.first_seq] = None
@@ -389,6 +392,11 @@ class _MessageFrames:
     def size_bytes(self) -> int:
         return len(self._body)
 
+    @property
+    def is_large(self) -> bool:
+        """Whether the last message costs too much to send it again at each save."""
+        return len(self._body) > REPEATED_BYTES_MAX or may_have_files(self._body)
+
     def forget(self) -> None:
         """Make the next frame a whole message."""
         self.seq, self._body, self._decoded = 0, b"", None
@@ -428,6 +436,8 @@ class _MessageFrames:
 
     def _delta(self, old: "_Decoded") -> Frame | None:
         new = self._last().shown
+        if "live" in old.shown and self.is_large:
+            new = {"live": False, **new}  # A delta cannot remove a field.
         if not old.shown.keys() <= new.keys():
             return None
         changes = _changes(old.shown, new, ())
