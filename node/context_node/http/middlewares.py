@@ -259,8 +259,7 @@ class Middlewares:
             case web.HTTPNotFound() if request.path in MODEL_PATHS:
                 return gateway_hint()
             case web.HTTPNotFound():
-                text = "No route has this path; GET /openapi.json lists all routes."
-                return error_response(RouteNotFound(text))
+                return error_response(RouteNotFound(_no_route(request.path)))
             case web.HTTPMethodNotAllowed():
                 allow = ", ".join(sorted(error.allowed_methods))
                 if self._environment.access.is_preflight(request):
@@ -384,6 +383,17 @@ def _log_access(request: web.Request, status: int, seconds: float) -> None:
 
 def _log_fields(request: web.Request) -> dict[str, str]:
     return {"request_id": request[REQUEST_ID], "method": request.method}
+
+
+def _no_route(path: str) -> str:
+    advice = "GET /openapi.json lists all routes"
+    if path.startswith("/contexts"):
+        advice = "paths begin with /v1"
+    elif path.startswith("/v1/contexts/") and path.endswith("/window"):
+        advice = "the window is at GET /v1/contexts/{id}/context"
+    elif path.startswith("/v1/contexts/") and path.endswith("/history"):
+        advice = "the history is at GET /v1/contexts/{id}/messages"
+    return f"No route has this path; {advice}."
 
 
 def _resumes_stream(request: web.Request) -> bool:
