@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
+from uuid import NAMESPACE_OID, uuid5
 
 import pytest
 
@@ -36,12 +37,12 @@ ROWS_COMMANDS, CHATS_COMMANDS = re.findall(
     r"```sh\n(psql .*?)```", (ROOT / "docs/using/quickstart.md").read_text("utf-8"), re.DOTALL
 )
 CSV_COMMANDS = """
-psql "$DATABASE_URL" -Xc "\\copy (SELECT * FROM messages ORDER BY id) TO rows.csv CSV HEADER"
-.venv/bin/contextstore import rows.csv
+psql "$DATABASE_URL" -Xc "\\copy (SELECT * FROM messages ORDER BY created_at) TO m.csv CSV HEADER"
+.venv/bin/contextstore import m.csv
 """
 
 TABLES = """
-CREATE TABLE messages (id bigint PRIMARY KEY, chat_id text, role text, content text,
+CREATE TABLE messages (id uuid PRIMARY KEY, chat_id text, role text, content text,
     tool_calls jsonb, tool_call_id text, name text, ip inet, created_at timestamptz, user_id int);
 INSERT INTO messages SELECT * FROM jsonb_populate_recordset(NULL::messages, $rows$%s$rows$);
 CREATE TABLE chats AS SELECT DISTINCT chat_id AS id, 42 AS user_id FROM messages;
@@ -63,7 +64,12 @@ def database() -> Iterator[str]:
     for position, messages in enumerate(zip_longest(*(chat["messages"] for chat in CHATS))):
         for chat, message in zip(CHATS, messages, strict=True):
             if message:
-                row = {**message, "id": len(rows), "chat_id": chat["id"], "ip": IP}
+                row = {
+                    **message,
+                    "id": str(uuid5(NAMESPACE_OID, str(len(rows)))),
+                    "chat_id": chat["id"],
+                    "ip": IP,
+                }
                 role = message["role"].replace("assistant", "bot")
                 row["user_id"] = user_of(message)
                 rows.append({**row, "role": role, "created_at": time_of(position).isoformat()})
@@ -114,8 +120,21 @@ def test_a_table_comes_in_and_goes_out_equal_with_its_times(
             assert datetime.fromisoformat(stored["inserted_at"]) == time_of(position)
             assert int(stored["metadata"].pop("user_id")) == user_of(given)
             assert stored["metadata"] == {"ip": IP}
+        created_at = send(f"{node.url}/v1/contexts/{chat['id']}")["created_at"]
+        assert datetime.fromisoformat(created_at) == time_of(0)
         window = send(f"{node.url}/v1/contexts/{chat['id']}/context?format=openai")
         assert window["messages"] and IP not in json.dumps(window)
+
+
+def test_times_that_go_backwards_are_refused_unless_asked(node: RunningNode) -> None:
+    rows = b"chat_id,role,content,created_at\na,bot,Hello,2024-05-02\na,user,Hi,2024-05-01\n"
+    command = ["import", "-", "--url", node.url]
+    for options in [], ["--dry-run"]:
+        done = run_command(*command, *options, stdin=rows)
+        assert done.returncode == 1 and b"--keep-order" in done.stderr
+    assert not send(f"{node.url}/v1/contexts")["contexts"]
+    assert run_command(*command, "--keep-order", stdin=rows).returncode == 0
+    assert send(f"{node.url}/v1/contexts/a")["created_at"].startswith("2024-05")
 
 
 def test_a_second_import_keeps_the_metadata_that_an_app_has_added(node: RunningNode) -> None:

@@ -204,7 +204,7 @@ def context_view(
         head_seq=meta.head_seq,
         archived_seq=archived_upto(meta, state.archive_epoch),
         used_tokens=max(0, meta.window.tokens + extra_tokens(meta)),
-        created_at=timestamp(meta.created_at_ms),
+        created_at=timestamp(meta.began_at_ms),
         updated_at=timestamp(meta.updated_at_ms),
         tombstoned_at=None if meta.tombstoned_at_ms is None else timestamp(meta.tombstoned_at_ms),
         usage={each.model: UsageSum(*each.counts) for each in meta.history.usage},

@@ -45,6 +45,7 @@ class Migration:
 
 MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # `Sharing.withheld_seq`
+    Migration(),  # The fields that records have gained since 0.2, such as `began_at_ms`.
 )
 """The oldest first. A released one never changes."""
 

@@ -351,7 +351,7 @@ def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[
         raise InvalidFileError(
             "Give a file, not a URL. Download it first, or write the rows of your table to a file,"
             ' the oldest first. For Postgres: psql "$DATABASE_URL" -XAt -o rows.jsonl'
-            ' -c "SELECT to_jsonb(m) FROM messages m ORDER BY id"'
+            ' -c "SELECT to_jsonb(m) FROM messages m ORDER BY created_at, id"'
         )
     path = Path(name)
     if path.is_dir():

@@ -47,6 +47,9 @@ ROLES = {
     **dict.fromkeys(("bot", "chatbot", "ai", "model", "gpt", "chatgpt", "agent"), "assistant"),
 }
 
+GOES_BACKWARDS = "Conversations whose times go backwards, kept in the file's order"
+"""The note for rows that are probably shuffled, as they are when a table is ordered by a UUID."""
+
 _STORE_FIELDS = frozenset(MessageBody.__struct_fields__)
 _COMMON_FIELDS = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "open"})
 
@@ -106,7 +109,7 @@ class RowReader:
         if len(set(parents)) < len(parents):
             self.notes["Conversations whose messages share a parent id, read as one branch"] += 1
         if times != sorted(times):
-            self.notes["Conversations whose times go backwards, kept in the file's order"] += 1
+            self.notes[GOES_BACKWARDS] += 1
         return messages
 
     def user(self, chat: Mapping[str, Any]) -> dict[str, Any]:

@@ -253,7 +253,7 @@ class Restorer:
             self._count(last_seq, 0, 0)
             return
         if self._resume and (found := await find_context(self._client, row.id)) is not None:
-            if found["created_at"] != timestamp(context.meta.created_at_ms):
+            if found["created_at"] != timestamp(context.meta.began_at_ms):
                 raise ContextFailed(
                     "A different context with this id exists and was not changed. Purge it to"
                     " restore the archived one."

@@ -77,6 +77,11 @@ def _roles(
     help="Maximum number of messages in one append.",
 )
 @click.option(
+    "--keep-order",
+    is_flag=True,
+    help="Accept conversations whose times go backwards, in the order of FILE.",
+)
+@click.option(
     "--trust-policies",
     is_flag=True,
     help="Also create the file's policies that call a model or a webhook.",
@@ -94,6 +99,7 @@ async def import_command(
     budget: int | None,
     concurrency: int,
     batch: int,
+    keep_order: bool,
     trust_policies: bool,
     quiet: bool,
 ) -> None:
@@ -131,11 +137,11 @@ async def import_command(
         zcat chats.jsonl.gz | contextstore import - --url http://node:4000
     """
     started = time.monotonic()
-    options = ImportOptions(prefix, model, budget, concurrency, batch, trust_policies)
+    options = ImportOptions(prefix, model, budget, concurrency, batch, trust_policies, keep_order)
     with _opened(file, roles) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:
-                report = await dry_run(conversations, progress)
+                report = await dry_run(conversations, progress, keep_order)
             click.echo(
                 f"Would import {report.contexts:,} contexts with {report.appended:,} messages."
             )

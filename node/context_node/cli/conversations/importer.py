@@ -27,7 +27,7 @@ from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
 from context_windows.formats import FormatError, read
 from context_windows.readers.files import Conversation, ConversationFile, Entry
-from context_windows.readers.rows import other_user
+from context_windows.readers.rows import GOES_BACKWARDS, other_user
 from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 2 << 20
@@ -48,6 +48,8 @@ class ImportOptions:
     batch: int = 100
     trusts_policies: bool = False
     """See `ImportedPolicies`."""
+    keeps_order: bool = False
+    """Whether to accept a conversation whose times go backwards."""
 
 
 @dataclass(slots=True)
@@ -83,7 +85,8 @@ class Importer:
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
         `InvalidFile` if the file has no conversations."""
-        await for_each(_entries(file), partial(self._entry, file), self._options.concurrency)
+        entries = _entries(file, self._options.keeps_order)
+        await for_each(entries, partial(self._entry, file), self._options.concurrency)
         return self.report
 
     async def _entry(self, file: ConversationFile, entry: Entry) -> None:
@@ -219,11 +222,13 @@ class Importer:
         self.report.appended += len(bodies)
 
 
-async def dry_run(file: ConversationFile, progress: ProgressBar) -> ImportReport:
+async def dry_run(
+    file: ConversationFile, progress: ProgressBar, keeps_order: bool = False
+) -> ImportReport:
     """The report of an import into an empty store. It asks no node, so sizes and settings are not
     checked."""
     report = ImportReport()
-    async for entry in _entries(file):
+    async for entry in _entries(file, keeps_order):
         if (conversation := entry.conversation) is None:
             _failed(report, progress, entry, entry.problem)
             continue
@@ -261,9 +266,16 @@ def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
     return replace(conversation, id=prefix + conversation.id, config=config)
 
 
-async def _entries(file: ConversationFile) -> AsyncIterator[Entry]:
+async def _entries(file: ConversationFile, keeps_order: bool) -> AsyncIterator[Entry]:
     # In a thread, because standard input may be a slow pipe, and running requests must not wait.
     while (entry := await asyncio.to_thread(file.next)) is not None:
+        if entry.conversation and entry.conversation.notes[GOES_BACKWARDS] and not keeps_order:
+            problem = (
+                f"The times of {entry.conversation.id} go backwards, so its messages are probably"
+                " shuffled. Write them in order of time, as with ORDER BY created_at. If the file's"
+                " order is right, add --keep-order."
+            )
+            entry = replace(entry, conversation=None, problem=problem)
         yield entry
 
 

@@ -175,7 +175,7 @@ def context_row(
         revision=meta.revision,
         status=context.status,
         metadata=meta.metadata,
-        created_at_ms=meta.created_at_ms,
+        created_at_ms=meta.began_at_ms,
         updated_at_ms=meta.updated_at_ms,
         record=exported_record(context.record(unsealed)),
         preamble=encode_preamble(context.preamble) if is_new else None,

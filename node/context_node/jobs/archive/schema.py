@@ -218,6 +218,7 @@ _OR_UPDATE_CONTEXTS: Final = """
         revision = excluded.revision,
         status = excluded.status,
         metadata = excluded.metadata,
+        created_at = excluded.created_at,
         updated_at = excluded.updated_at,
         last_message_at = excluded.last_message_at,
         preview = excluded.preview,

@@ -26,7 +26,6 @@ from context_node.jobs.backup.catalog import Entry, absent_objects, noted_damage
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupDamaged, BackupError, BackupFailed, BackupRefused
 from context_node.jobs.backup.format import (
-    OWN_VERSIONS,
     BackupBatch,
     BackupCursor,
     CorruptFile,
@@ -36,6 +35,7 @@ from context_node.jobs.backup.format import (
     StoredObject,
     check_versions,
     encode_manifest,
+    versions_at,
 )
 from context_node.jobs.backup.layers import (
     OBJECT_BYTES,
@@ -127,7 +127,7 @@ class Creation:
             name=catalog.name_in(backup_id),
             cluster_id=origin.cluster_id,
             restored=origin.restored,
-            versions=replace(OWN_VERSIONS, feature_level=origin.versions.feature_level),
+            versions=versions_at(origin.versions.feature_level),
             started_at_ms=origin.now_ms,
             warnings=list(warnings),
             shards=[ShardBackup()] * origin.shards,

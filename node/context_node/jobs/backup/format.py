@@ -97,6 +97,14 @@ class Versions(msgspec.Struct, frozen=True):
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
+_EARLIER_FORMATS: Final = {2: 3}
+"""By feature level, the data format of its release. Newer fields are not written at that level."""
+
+
+def versions_at(level: int) -> Versions:
+    """What a reader needs for the backup of a cluster at this feature level."""
+    return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
+
 
 class Restored(msgspec.Struct, frozen=True):
     """The restore with which a cluster began: the cluster that had made the backup, and the time of

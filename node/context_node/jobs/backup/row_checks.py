@@ -221,7 +221,7 @@ def _are_numbers(*numbers: int) -> bool:
 def _meta_problem(meta: ContextMeta) -> str:
     if meta.status not in (ACTIVE, TOMBSTONED):
         return "its status is unknown"
-    times = meta.created_at_ms, meta.updated_at_ms, meta.last_message_at_ms
+    times = meta.created_at_ms, meta.began_at_ms, meta.updated_at_ms, meta.last_message_at_ms
     if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, meta.tombstoned_at_ms or 0)):
         return "a time is out of range"
     run = meta.window.run or Run(0, (0, 0), 0, 0, 0)

@@ -15,15 +15,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from msgspec.structs import replace
-
 from context_node.admission.scheduler import gather_all, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup import catalog, pages
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.file_contents import is_corrupt_file
-from context_node.jobs.backup.format import OWN_VERSIONS, Restored
+from context_node.jobs.backup.format import Restored, versions_at
 from context_node.jobs.backup.pages import Origin
 from context_node.jobs.backup.resharding import cluster_id_in
 from context_node.jobs.backup.row_checks import check_policy
@@ -106,7 +104,7 @@ class Backups(Operations):
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
         restored = await self.shard_origin(0)
         # Until an upgrade is finalized, the previous release can restore the backup too.
-        versions = replace(OWN_VERSIONS, feature_level=max(OLDEST_REVISION, self.level()))
+        versions = versions_at(max(OLDEST_REVISION, self.level()))
         return Origin(self.cluster_id(), self.shards.count, self.now_ms(), versions, restored)
 
     @read(On.SHARD_REPLICA)

@@ -168,7 +168,7 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
     """Fit the window of an earlier time to the present settings."""
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
-    meta.history.tokens = context.window.tokens
+    meta.history.began_at_ms, meta.history.tokens = 0, context.window.tokens
     for item in context.window.items:  # The source's preview may be of another branch.
         if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)

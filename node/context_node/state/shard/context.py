@@ -134,6 +134,8 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     preview: Preview = Preview()
     hiding: Hiding | None = None
     derived: DerivedMessages | None = None
+    began_at_ms: int = 0
+    """The time of the first message, if that is older than the context, as after an import."""
 
 
 EARLIER_EXTRAS_MAX = 3
@@ -250,6 +252,12 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return replace(
             self, opened=opened, **{name: replace(getattr(self, name)) for name in groups}
         )
+
+    @property
+    def began_at_ms(self) -> int:
+        """The date that users see. `created_at_ms` never changes, because it tells this context
+        from another one with the same id."""
+        return self.history.began_at_ms or self.created_at_ms
 
     @property
     def head_seq(self) -> int:
