@@ -210,10 +210,27 @@ def test_a_model_brings_its_budget(store: Store, node: RunningNode) -> None:
 def test_settings_do_not_restore_a_deleted_context(store: Store, node: RunningNode) -> None:
     store.context("deleted", budget=3_000).append(QUESTION)
     store.context("deleted").delete()
-    with Store(node.url) as later, pytest.raises(contextstore.Deleted, match=r"update\(\)"):
+    with Store(node.url) as later, pytest.raises(contextstore.Deleted, match=r"restore\(\)"):
         later.context("deleted", budget=4_000).append(QUESTION)
-    store.context("deleted").update()
+    store.context("deleted").restore()
     assert store.context("deleted").append(QUESTION).seq == 2
+
+
+def test_a_late_update_brings_no_chat_back(store: Store) -> None:
+    chat = store.context("late-title", metadata={"user": "ada"})
+    assert chat.update().metadata == {"user": "ada"}
+    chat.delete()
+    for settings in {"metadata": {"title": "Late"}}, {"budget": 900}, {}:
+        with pytest.raises(contextstore.Deleted):
+            chat.update(**settings)
+    chat.delete(purge=True)
+    for call in (
+        lambda: chat.update(budget=900, metadata={"title": "Late"}),
+        chat.restore,
+        chat.info,
+    ):
+        with pytest.raises(contextstore.NotFound):
+            call()
 
 
 def test_history_pages_in_both_directions(chat: Context) -> None:

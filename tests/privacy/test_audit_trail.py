@@ -103,7 +103,7 @@ async def test_a_tenant_erases_and_sees_only_its_own_even_above_its_limit(tmp_pa
         AsyncStore(one.url, acme, prefix="acme:") as tenant,
     ):
         for name in ("acme:1", "other:1", "other:2"):
-            await store.context(name).update(metadata={"user": 42})
+            await store.context(name, metadata={"user": 42}).update()
         fork = await store.context("acme:1").fork()
         await store.erase("other:2")
 

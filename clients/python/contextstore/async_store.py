@@ -1029,12 +1029,17 @@ class AsyncContext:
         tools: Tools | EllipsisType | None = ...,
         retention: str | EllipsisType | None = ...,
     ) -> ContextInfo:
-        """Create the context, change its settings, or restore it (`PUT /contexts/{id}`).
+        """Change the settings or the metadata (`PUT /contexts/{id}`). Without `metadata`, this also
+        creates a context that has not begun.
 
             await chat.update(budget=50_000, metadata={"agent": "Billing"})
 
         The arguments are those of `AsyncStore.context`. They become the context's own, and replace
         those of this object. In `metadata`, None removes a field.
+
+        Raises:
+            Deleted: The context is deleted.
+            NotFound: There is `metadata` but no context, so a late title brings none back.
         """
         settings = build_settings(
             model=model,
@@ -1234,12 +1239,20 @@ class AsyncContext:
 
     async def delete(self, *, purge: bool = False) -> None:
         """Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and
-        `update` restores it.
+        `restore` undoes this.
 
         Args:
             purge: Erase it for good.
         """
         await self._store._run(self._calls.delete(purge))
+
+    async def restore(self) -> ContextInfo:
+        """Undo `delete` (`PUT /contexts/{id}`).
+
+        Raises:
+            NotFound: The context was purged.
+        """
+        return await self._store._run(self._calls.restore())
 
 
 @checked_methods

@@ -1017,12 +1017,17 @@ class Context:
         tools: Tools | EllipsisType | None = ...,
         retention: str | EllipsisType | None = ...,
     ) -> ContextInfo:
-        """Create the context, change its settings, or restore it (`PUT /contexts/{id}`).
+        """Change the settings or the metadata (`PUT /contexts/{id}`). Without `metadata`, this also
+        creates a context that has not begun.
 
             chat.update(budget=50_000, metadata={"agent": "Billing"})
 
         The arguments are those of `Store.context`. They become the context's own, and replace
         those of this object. In `metadata`, None removes a field.
+
+        Raises:
+            Deleted: The context is deleted.
+            NotFound: There is `metadata` but no context, so a late title brings none back.
         """
         settings = build_settings(
             model=model,
@@ -1222,12 +1227,20 @@ class Context:
 
     def delete(self, *, purge: bool = False) -> None:
         """Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and
-        `update` restores it.
+        `restore` undoes this.
 
         Args:
             purge: Erase it for good.
         """
         self._store._run(self._calls.delete(purge))
+
+    def restore(self) -> ContextInfo:
+        """Undo `delete` (`PUT /contexts/{id}`).
+
+        Raises:
+            NotFound: The context was purged.
+        """
+        return self._store._run(self._calls.restore())
 
 
 @checked_methods

@@ -143,6 +143,8 @@ export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"
   seqs: number[];
   /** By seq, the metadata of the messages that have any. */
   metadata: Record<number, Record<string, unknown>>;
+  /** By seq, when each message was written, in ISO 8601. */
+  times: Record<number, string>;
   /** The seqs of the erased messages. In the format of an SDK, `messages` has nothing of them. */
   erased: number[];
   /** The seqs of the messages that are hidden from the model, or cleared. */
@@ -166,6 +168,7 @@ export class Context {
   private hash: string | undefined;
   /** Whether a model may be working on a window of this object. */
   private hasRead = false;
+  private withinMs: number | undefined;
 
   /** @internal */
   constructor(
@@ -308,6 +311,13 @@ export class Context {
     const context = new Context(this.shared, this.id, call);
     const { model = call.model } = this.settings;
     context.settings = { ...this.settings, ...context.settings, ...(model ? { model } : {}) };
+    return context;
+  }
+
+  /** @internal This context, with a limit on the time of each request and its retries. */
+  within(ms: number): Context {
+    const context = this.forCall({});
+    context.withinMs = ms;
     return context;
   }
 
@@ -527,22 +537,42 @@ export class Context {
   }
 
   /**
-   * Create the context, change its settings, or restore it (`PUT /contexts/{id}`).
+   * Change the settings or the metadata (`PUT /contexts/{id}`). Without `metadata`, this also
+   * creates a context that has not begun.
    *
    *     await chat.update({ budget: 50_000, metadata: { agent: "Billing" } });
    *
    * @param settings - They become the context's own, and replace those of this object. In
    *   `metadata`, null removes a field.
+   * @throws `Deleted` if the context is deleted.
+   * @throws `NotFound` for `metadata` if there is no context, so that a late title brings none back.
    */
   async update(settings: Settings = {}): Promise<ContextResponse> {
     const { metadata, ...others } = toApiFields(settings);
-    const updated = await this.write("PUT", "", others);
+    // A PUT would restore a deleted context, and a patch never does.
+    const patched = await this.write("PATCH", "/metadata", { metadata: metadata ?? {} }).catch(
+      (error) => {
+        if (metadata || !isMissing(error)) throw error;
+      },
+    );
+    if (patched && metadata && !hasAny(others)) return this.shared.withoutPrefix(read(patched));
+    const first = patched ? {} : { default_metadata: this.settings.metadata };
+    const updated = await this.write("PUT", "", { ...first, ...others });
     // Otherwise the next call would override the new values with its old ones.
     const stale = [...Object.keys(others), ...(others.model ? ["model_family"] : [])];
     const kept = Object.entries(this.settings).filter(([name]) => !stale.includes(name));
     [this.settings, this.hash] = [Object.fromEntries(kept), undefined];
-    const last = metadata ? await this.write("PATCH", "/metadata", { metadata }) : updated;
-    return this.shared.withoutPrefix(read(last));
+    return this.shared.withoutPrefix(read(updated));
+  }
+
+  /**
+   * Undo `delete` (`PUT /contexts/{id}`).
+   *
+   * @throws `NotFound` if the context was purged.
+   */
+  async restore(): Promise<ContextResponse> {
+    await this.info();
+    return this.shared.withoutPrefix(read(await this.write("PUT", "", {})));
   }
 
   /**
@@ -726,8 +756,8 @@ export class Context {
   }
 
   /**
-   * Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and `update`
-   * restores it.
+   * Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and `restore`
+   * undoes this.
    *
    * @param options - `purge` erases it for good.
    */
@@ -781,6 +811,7 @@ export class Context {
       body: body && encode(body),
       key,
       headers,
+      withinMs: this.withinMs,
     };
   }
 
@@ -817,12 +848,13 @@ function refuseMessageAsOptions(options: object): void {
 
 /** Messages in the format `parts` have their seqs and metadata. */
 function toPage<F extends Format>(body: any): Page<F> {
-  if (body.seqs) return { erased: [], hidden: [], ...body };
-  const page = { ...body, seqs: [], metadata: {}, erased: [], hidden: [] };
-  for (const { seq, metadata = {}, erased, hidden } of body.messages) {
+  if (body.seqs) return { erased: [], hidden: [], times: {}, ...body };
+  const page = { ...body, seqs: [], metadata: {}, times: {}, erased: [], hidden: [] };
+  for (const { seq, metadata = {}, inserted_at, erased, hidden } of body.messages) {
     if (erased) page.erased.push(seq);
     if (hidden) page.hidden.push(seq);
     page.seqs.push(seq);
+    page.times[seq] = inserted_at;
     if (hasAny(metadata)) page.metadata[seq] = metadata;
   }
   return page;

@@ -55,7 +55,7 @@ export class Conflict extends ContextStoreError {
   }
 }
 
-/** The context was deleted. `update()` restores it. */
+/** The context was deleted. `restore()` brings it back. */
 export class Deleted extends Conflict {
   override name = "Deleted";
 }
@@ -138,7 +138,7 @@ const ADVICE: Record<string, string> = {
   route_not_found:
     "The node does not know this path. Give its URL without one, such as http://127.0.0.1:4000.",
   context_not_found: "There is no such context. Only a question begins one, or { create: true }.",
-  context_tombstoned: "The context was deleted and takes no writes. update() restores it.",
+  context_tombstoned: "The context was deleted and takes no writes. restore() brings it back.",
 };
 
 /** The error in a response. A proxy's error page has no code and no details. */

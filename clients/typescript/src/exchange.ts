@@ -27,6 +27,8 @@ export interface Request {
   headers?: Record<string, string>;
   /** Whether a successful response has `bytes` in place of `text`. */
   isBinary?: boolean;
+  /** The time for the request with all its retries, if it is shorter than the client's. */
+  withinMs?: number;
 }
 
 /** The parts of a request before they are encoded. */
@@ -115,12 +117,13 @@ export class Exchange {
 
   /** The response to a request. Throws a `ContextStoreError`. */
   async send(request: Request): Promise<Received> {
-    const { method, path, body, key, isBinary } = request;
+    const { method, path, body, key, isBinary, withinMs = Infinity } = request;
     const headers = { ...this.headers, ...request.headers };
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (key !== undefined) headers["Idempotency-Key"] = key;
-    const timeoutMs = this.timeoutMs + 1000 * ((body?.length ?? 0) >> 20); // Files take longer.
-    const retries = new RetryBudget(this);
+    const ownMs = this.timeoutMs + 1000 * ((body?.length ?? 0) >> 20); // Files take longer.
+    const timeoutMs = Math.min(ownMs, withinMs / 2); // A second node gets its chance.
+    const retries = new RetryBudget(this, this.runtime.now() + withinMs);
     const contextId = contextInPath(path);
     let triesLeader = true;
     for (;;) {
@@ -251,7 +254,10 @@ export class RetryBudget {
   private until = 0;
   private failures = 0;
 
-  constructor(private readonly exchange: Exchange) {}
+  constructor(
+    private readonly exchange: Exchange,
+    private readonly deadline = Infinity,
+  ) {}
 
   /** Forget the failures so far. */
   renew(): void {
@@ -265,7 +271,7 @@ export class RetryBudget {
   after(node: number | undefined, error: Unavailable, busyMs = 0): number {
     const { exchange } = this;
     const now = exchange.runtime.now();
-    if (!this.failures++) this.until = now + exchange.retryMs;
+    if (!this.failures++) this.until = Math.min(now + exchange.retryMs, this.deadline);
     if (node !== undefined) exchange.leave(node, busyMs);
     let pauseMs = exchange.pauseMs(this.failures) + (node === undefined ? busyMs : 0);
     if (["overloaded", "rate_limited"].includes(error.code)) {
@@ -274,7 +280,7 @@ export class RetryBudget {
     }
     if (now + pauseMs > this.until) throw error;
     if (this.failures === exchange.urls.length) {
-      const limit = exchange.retryMs < Infinity ? ` for ${exchange.retryMs / 1000} s` : "";
+      const limit = this.until < Infinity ? ` for ${Math.round((this.until - now) / 1000)} s` : "";
       console.warn(`contextstore: ${error.message} Retrying${limit}.`);
     }
     return pauseMs;

@@ -136,7 +136,7 @@ test("a context that an update creates again gets its settings again", async () 
   await chat.append([QUESTION, ANSWER]);
   await new client.Store().context(chat.id).delete({ purge: true });
 
-  await chat.update({ metadata: { title: "Again" } });
+  await chat.update();
 
   assert.equal((await chat.window("openai")).token_budget, 3_000);
 });
@@ -160,7 +160,7 @@ test("settings do not restore a deleted context", async () => {
   await chat.delete();
   const later = new client.Store().context(chat.id, { budget: 4_000 });
   await assert.rejects(later.append(QUESTION), client.Deleted);
-  await chat.update();
+  await chat.restore();
   assert.equal((await chat.append(QUESTION)).seq, 2);
 });
 

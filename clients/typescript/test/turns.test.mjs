@@ -73,7 +73,7 @@ test("a turn whose worker hangs is taken over", async () => {
   const dead = await chat.turn(QUESTION, { answerMs: 500 });
   await dead.append(CALL);
 
-  const second = await chat.turn(QUESTION, { answerMs: 500 });
+  const second = await chat.turn(QUESTION);
   assert.equal(second.answer, undefined);
   await second.append(RESULT);
   await assert.rejects(dead.append({ ...RESULT, content: "-4" }), TurnTaken);

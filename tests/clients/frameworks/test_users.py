@@ -136,6 +136,7 @@ def test_the_checkpoints_of_a_failed_run_are_erased_with_their_thread(
     store: Store, chat_id: str
 ) -> None:
     def fail(_state: MessagesState) -> None:
+        store.context(chat_id).update()
         store.context(chat_id).update(metadata={"user": chat_id})
         raise ConnectionError
 

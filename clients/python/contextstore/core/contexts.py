@@ -337,12 +337,23 @@ class ContextCalls:
 
     def update(self, settings: Mapping[str, Any]) -> Steps[ContextInfo]:
         others = {name: value for name, value in settings.items() if name != "metadata"}
-        response = yield from self.send("PUT", body=others, key=new_key())
+        first = {}
+        try:  # A PUT would restore a deleted context, and a patch never does.
+            response = yield from self._merge(settings.get("metadata", {}))
+        except NotFound:
+            if "metadata" in settings:
+                raise
+            first = _given({"default_metadata": self.settings.get("metadata")})
+        if others or "metadata" not in settings:
+            response = yield from self.send("PUT", body=first | others, key=new_key())
         # Otherwise the next call would override the new values with its old ones.
         stale = {*others, *(["model_family"] if "model" in others else [])}
         self._use({name: each for name, each in self.settings.items() if name not in stale})
-        if "metadata" in settings:
-            response = yield from self._merge(settings["metadata"])
+        return parse_info(response.json(), self._prefix)
+
+    def restore(self) -> Steps[ContextInfo]:
+        yield from self.info()  # A PUT would create a purged context again.
+        response = yield from self.send("PUT", body={}, key=new_key())
         return parse_info(response.json(), self._prefix)
 
     def compact(

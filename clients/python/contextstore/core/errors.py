@@ -62,7 +62,7 @@ class Conflict(ContextStoreError):
 
 
 class Deleted(Conflict):
-    """The context was deleted. `update()` restores it."""
+    """The context was deleted. `restore()` brings it back."""
 
 
 class Stopped(Conflict):
@@ -128,7 +128,7 @@ _ADVICE = {
     "such as http://127.0.0.1:4000.",
     "context_not_found": "There is no such context. It begins with its first question, or with "
     "append(…, create=True). An answer does not bring back a chat that was erased.",
-    "context_tombstoned": "The context was deleted and takes no writes. update() restores it.",
+    "context_tombstoned": "The context was deleted and takes no writes. restore() brings it back.",
 }
 """Messages that name a call of this client, where the server names a request."""
 

@@ -276,9 +276,19 @@ class ContextStoreSessionService(BaseSessionService):
     async def _share_state(self, session: Session, event: Event) -> None:
         app, user = self._shared(session.app_name, session.user_id)
         if changes := _state_changes(event, State.APP_PREFIX):
-            await app.update(metadata=changes)
+            await self._merge_state(app, changes, {})
         if changes := _state_changes(event, State.USER_PREFIX):
-            await user.update(metadata=self._user_metadata(session) | changes, **self._settings)
+            await self._merge_state(user, self._user_metadata(session) | changes, self._settings)
+
+    @staticmethod
+    async def _merge_state(
+        context: AsyncContext, changes: dict[str, Any], settings: Mapping[str, Any]
+    ) -> None:
+        try:
+            await context.update(metadata=changes, **settings)
+        except NotFound:  # This is its first state, and metadata alone creates no context.
+            await context.update(**settings)
+            await context.update(metadata=changes)
 
 
 class ContextStorePlugin(BasePlugin):

@@ -298,7 +298,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 context.info()
                 return
             self._create_thread(config)
-            context.update(metadata=self._own_metadata(config, namespace))
+            self._store.context(context.id, metadata=self._own_metadata(config, namespace)).update()
             known.copied = {}
             if not namespace:
                 known.value_ids.clear()
@@ -312,7 +312,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 thread.info()
             except NotFound:
                 given = metadata_for(self._metadata, config)
-                thread.update(metadata=given or None, retention=self._retention)
+                self._store.context(thread.id, metadata=given).update(retention=self._retention)
 
     def _copy_metadata(self, thread_id: str) -> None:
         """Give the thread's checkpoints the fields by which an erasure can find its context. The
