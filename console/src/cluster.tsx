@@ -83,7 +83,7 @@ export function useCluster(session: number): State {
 export function ClusterLink({ cluster }: { cluster: Cluster }) {
   const isWell = cluster.runbook.length === 0;
   return (
-    <a class={isWell ? "" : "unwell"} href="#cluster">
+    <a class={isWell ? "health" : "health unwell"} href="#cluster">
       {isWell ? cluster.headline.replace(/^Serving\. |;.*/g, "") : cluster.headline}
     </a>
   );
@@ -106,9 +106,6 @@ const gibibytes = (bytes: number) => number(Number((bytes / 2 ** 30).toPrecision
 export function ClusterPage({ cluster, error }: State) {
   return (
     <main class="cluster">
-      <a class="back" href="#/" aria-label="All conversations">
-        ←
-      </a>
       {error && (
         <div role="alert">
           <h1>{error.message}</h1>

@@ -1,24 +1,21 @@
 /** The conversations of the node, by their last message. */
 
-import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { type ContextResponse, listContexts, parseSearch } from "./api.ts";
 import { isGatewayChat } from "./gateway.ts";
 import { addressOf } from "./address.ts";
 import { MatchesEverywhere } from "./search.tsx";
-import { count, day, nameOf } from "./words.ts";
+import { ago, count, nameOf } from "./words.ts";
 
 const REFRESH_MS = 3_000;
 
 interface Props {
   chosen: string;
   onEmpty: (isEmpty: boolean) => void;
-  /** For the last line. */
-  children?: ComponentChildren;
 }
 
-export function List({ chosen, onEmpty, children }: Props) {
+export function List({ chosen, onEmpty }: Props) {
   const [search, setSearch] = useState("");
   const [contexts, setContexts] = useState<ContextResponse[]>();
   const [cursor, setCursor] = useState<string | null>(null);
@@ -87,9 +84,6 @@ export function List({ chosen, onEmpty, children }: Props) {
   return (
     <nav class="list" aria-label="Conversations">
       <header>
-        <a class="name" href="#/">
-          Context Store
-        </a>
         <input
           ref={field}
           type="search"
@@ -117,10 +111,6 @@ export function List({ chosen, onEmpty, children }: Props) {
         </button>
       )}
       {words && <MatchesEverywhere search={search} />}
-      <footer>
-        {children}
-        <a href="/docs">API</a>
-      </footer>
     </nav>
   );
 }
@@ -150,12 +140,4 @@ function moveFocus(event: KeyboardEvent) {
   event.preventDefault();
   const links = [...(event.currentTarget as HTMLElement).querySelectorAll("a")];
   links[links.indexOf(document.activeElement as HTMLAnchorElement) + step]?.focus();
-}
-
-function ago(time: string): string {
-  const minutes = Math.floor((Date.now() - Date.parse(time)) / 60_000);
-  if (minutes < 1) return "now";
-  if (minutes < 60) return `${minutes} min`;
-  if (minutes < 24 * 60) return `${Math.floor(minutes / 60)} h`;
-  return day(new Date(time));
 }

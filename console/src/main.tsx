@@ -73,10 +73,23 @@ function Console() {
       class={`console ${id || isCluster || isPrivacy ? "reading" : isEmpty ? "empty" : ""}`}
       key={session}
     >
-      <List chosen={id} onEmpty={setEmpty}>
+      <nav class="bar" aria-label="Pages">
+        <b>Context Store</b>
+        <a href="#/" aria-current={!isCluster && !isPrivacy && "page"}>
+          Chats
+        </a>
+        {state.cluster && (
+          <a href={CLUSTER} aria-current={isCluster && "page"}>
+            Cluster
+          </a>
+        )}
+        <a href={PRIVACY} aria-current={isPrivacy && "page"}>
+          Privacy
+        </a>
+        <a href="/docs">API</a>
         {state.cluster && <ClusterLink cluster={state.cluster} />}
-        <a href={PRIVACY}>Privacy</a>
-      </List>
+      </nav>
+      <List chosen={id} onEmpty={setEmpty} />
       {isCluster ? (
         <ClusterPage {...state} />
       ) : isPrivacy ? (

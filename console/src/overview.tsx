@@ -6,6 +6,7 @@ import type { ContextsResponse } from "../../clients/typescript/src/api.js";
 import { addressOf } from "./address.ts";
 import { call, type ContextResponse, type UsageResponse, type UsageRow } from "./api.ts";
 import { describePoorCache } from "./cache.ts";
+import { FailedAnswers, readRecent, type Recent, RecentChats } from "./recent.tsx";
 import { count, day, nameOf, number, percent, short } from "./words.ts";
 
 const REFRESH_MS = 30_000;
@@ -25,9 +26,11 @@ export function Overview() {
   const [days, setDays] = useState(30);
   const [usage, setUsage] = useState<UsageResponse>();
   const [problems, setProblems] = useState<ContextsResponse[]>();
+  const [recent, setRecent] = useState<Recent[]>();
   const [error, setError] = useState("");
   useEffect(() => {
     let isOver = false;
+    let chats: Recent[] = [];
     const refresh = async () => {
       if (document.hidden) return;
       const list = (attention: string) =>
@@ -37,7 +40,8 @@ export function Overview() {
       try {
         const sums = await call<UsageResponse>("GET", "/usage", { query: { days } });
         const lists = await Promise.all(Object.keys(PROBLEMS).map(list));
-        if (!isOver) (setUsage(sums), setProblems(lists), setError(""));
+        chats = await readRecent(chats);
+        if (!isOver) (setUsage(sums), setProblems(lists), setRecent(chats), setError(""));
       } catch (error) {
         if (!isOver) setError((error as Error).message);
       }
@@ -68,17 +72,17 @@ export function Overview() {
       {error && <p role="alert">{error}</p>}
       {usage &&
         (usage.total.calls ? (
-          <>
-            <Totals {...usage} />
-            <Days days={usage.days} />
-          </>
+          <Totals {...usage} />
         ) : (
           <p class="quiet">
             No usage in this period. Append each answer with the <code>usage</code> of its provider,
             as the clients do for a whole response. The gateway reports it by itself.
           </p>
         ))}
+      {recent && <RecentChats recent={recent} />}
+      {recent && <FailedAnswers recent={recent} />}
       {problems && <Attention lists={problems} />}
+      {usage && usage.total.calls > 0 && <Days days={usage.days} />}
       {usage && usage.total.calls > 0 && <Rows title="Model" rows={usage.models} />}
       {usage && usage.keys.length > 1 && <Rows title="Key" rows={usage.keys} />}
     </main>
@@ -91,7 +95,7 @@ function Totals({ summaries, total }: UsageResponse) {
   const figures = [
     ["Input tokens", short(input), `in ${count(total.calls, "call")}`],
     ["From the cache", percent(cached, input), `${short(cached)} tokens`],
-    ["Left out", percent(left, input + left), `${short(left)} tokens; a cache makes most cheap`],
+    ["Left out", percent(left, input + left), `${short(left)} tokens`],
     ["Output tokens", short(total.output_tokens), `${short(total.reasoning_tokens)} of reasoning`],
   ];
   if (summarized) {

@@ -1,6 +1,6 @@
-/** Two conversations that show what happens to long ones. */
+/** Two conversations that show the default window. Their budgets are tiny, so that it has work to do. */
 
-import { call } from "./api.ts";
+import { call, getContext } from "./api.ts";
 
 interface Message {
   role: string;
@@ -43,7 +43,6 @@ export const SAMPLES: Sample[] = [
     settings: {
       token_budget: 300,
       metadata: { title: "A trip to Lisbon", user: "ana" },
-      policy: { strategy: "last_n" },
     },
     messages: [
       { role: "system", content: "You help travellers. Be brief and friendly." },
@@ -55,7 +54,7 @@ export const SAMPLES: Sample[] = [
       ),
       user("And where can we eat well without a reservation?"),
       assistant(
-        "Try the small *tascas* around Rua dos Remédios. Come before 19:30 and you rarely wait.\n\n| place | known for |\n| --- | --- |\n| a grill house | sardines |\n| a wine bar | cheese and ham |\n| a family kitchen | cod with eggs |",
+        "Try the small *tascas* around Rua dos Remédios. There is a grill house for sardines, a wine bar for cheese and ham, and a family kitchen for cod with eggs. Most of them take only cash. Come before 19:30 and you rarely wait.",
       ),
       user("We have one rainy day. What would you do?"),
       assistant(
@@ -66,15 +65,14 @@ export const SAMPLES: Sample[] = [
         "Yes. Take the train at about 8:30 from Rossio, see Pena Palace first, and walk down through the Moorish Castle. Buy the palace ticket the day before, because the first hours sell out.",
       ),
       user("Good. What was my booking number again? I need it for the check-in."),
-      assistant("I am sorry, I do not have your booking number. Could you look in your e-mails?"),
+      assistant("It is **LX-4471**, for your flight on 3 May. Have a good trip!"),
     ],
   },
   {
     id: "sample-agent",
     settings: {
       token_budget: 900,
-      metadata: { title: "An agent looks for a bug", team: "billing" },
-      policy: { strategy: "last_n", config: { clear_tool_results: { keep_last: 1 } } },
+      metadata: { title: "An agent looks for a bug", user: "ben" },
     },
     messages: [
       { role: "system", content: "You are a careful engineer. Look before you change anything." },
@@ -108,7 +106,8 @@ export async function loadSamples(prefix: string): Promise<void> {
     let { version } = await call<{ version: number }>("PUT", path, { body: settings });
     for (const [index, message] of messages.entries()) {
       const answered = message.role === "assistant" ? { window_version: version } : {};
-      const body = { message: { id: `${index}`, ...message }, ...answered };
+      const usage = message.role === "assistant" ? await usageOf(prefix + id, message) : undefined;
+      const body = { message: { id: `${index}`, ...message, usage }, ...answered };
       ({ version } = await call<{ version: number }>("POST", `${path}/messages`, { body }));
     }
     if (summary) {
@@ -117,4 +116,10 @@ export async function loadSamples(prefix: string): Promise<void> {
       await call("POST", `${path}/compact`, { body });
     }
   }
+}
+
+/** What a provider would have billed for an answer. The model's name sets it apart from real usage. */
+async function usageOf(id: string, { content, parts }: Message) {
+  const output_tokens = Math.ceil((content ?? JSON.stringify(parts)).length / 4);
+  return { model: "sample", input_tokens: (await getContext(id)).used_tokens, output_tokens };
 }

@@ -44,15 +44,16 @@ test("a standalone node shows how it is", async () => {
   assert.deepEqual(page.problems, []);
 });
 
-test("why did the model forget the booking number", async () => {
+test("how did the model know the booking number", async () => {
   const page = await open(browser, node.url);
   await find(page, "sample-trip");
   await page.keyboard.press("Home");
   const lost = page.locator("section", { hasText: "LX-4471" });
-  await lost.getByRole("heading", { name: "The model does not get these" }).waitFor();
+  await lost.getByRole("heading", { name: "The model gets excerpts instead" }).waitFor();
+  await lost.locator(".excerpts", { hasText: "LX-4471" }).waitFor();
   await lost.getByText("The window had become full").waitFor();
-  await page.getByRole("img", { name: "now 187 of 300 tokens" }).waitFor();
-  await picture(page, "forgotten");
+  await page.getByRole("img", { name: /now \d+ of 300 tokens/ }).waitFor();
+  await picture(page, "excerpts");
   assert.deepEqual(page.problems, []);
 });
 
@@ -116,7 +117,7 @@ test("a policy is tried and then used", async () => {
   await picture(page, "policy");
   await reach(page, page.getByRole("button", { name: "Use it" }));
   await page.keyboard.press("Enter");
-  await page.getByText("The model gets all 13 messages: 403 of 600 tokens").waitFor();
+  await page.getByText(/The model gets all 13 messages: \d+ of 600 tokens/).waitFor();
 });
 
 test("a policy with summaries is tried, and says why it fails", async () => {

@@ -39,6 +39,8 @@ before(async () => {
   await addChat("full", "Questions about a long contract", 0, 0, 0);
   const message = { role: "user", content: "The contract", token_count: 9000, pinned: true };
   await node.call("POST", "/contexts/full/messages", { message });
+  const failed = { role: "assistant", content: "It", metadata: { ending: "failed" } };
+  await node.call("POST", "/contexts/chat-0/messages", { message: failed });
 });
 afterEach(() => Promise.all(browser.contexts().map((each) => each.close())));
 after(() => Promise.all([browser?.close(), node?.stop()]));
@@ -51,6 +53,8 @@ test("the overview has the totals, and a chat that needs attention is one click 
   assert.equal(await page.locator(".figure").nth(1).innerText(), `${cached} %`);
   assert.equal(await page.locator(".days g").count(), 30);
   await page.locator(".attention li", { hasText: "Over budget" }).getByText("9,000 of").waitFor();
+  await page.locator(".attention li", { hasText: "Failed" }).getByText(TITLES[0]).waitFor();
+  await page.getByRole("row", { name: /long contract 42 1 9,000 tokens – now/ }).waitFor();
   assert.deepEqual(await barriers(page), []);
   await picture(page, "overview");
 
@@ -79,6 +83,20 @@ test("the window's line says that an answer has lost steps", async () => {
   await node.call("POST", "/contexts/steps/messages", { messages });
   const page = await open(browser, `${node.url}/#/steps`);
   await page.getByText("The model gets 2 messages (1 lacks some steps or other parts)").waitFor();
+  assert.equal(await page.locator(".items a[data-text*=step-start]").count(), 0);
+});
+
+test("the window's line says why its parts do not add up", async () => {
+  await node.call("PUT", "/contexts/billed", { model: "claude-opus-4-5" });
+  const question = { role: "user", content: "word ".repeat(3000) };
+  await node.call("POST", "/contexts/billed/messages", { message: question });
+  const { used_tokens } = await node.call("GET", "/contexts/billed/context");
+  const input_tokens = Math.round(1.3 * used_tokens);
+  // One report alone changes nothing.
+  for (const _ of [1, 2])
+    await node.call("POST", "/contexts/billed/usage", { usage: { input_tokens }, used_tokens });
+  const page = await open(browser, `${node.url}/#/billed`);
+  await page.getByText(/Its parts have [\d,]+ tokens, plus a correction/).waitFor();
 });
 
 test("the margin lists the window, and says who asked for a summary", async () => {

@@ -25,6 +25,7 @@ export async function picturesForDocumentation(page) {
   if (!folder) return;
   const take = async (name, colorScheme) => {
     await page.emulateMedia({ colorScheme });
+    await page.mouse.move(0, 0);
     await page.locator(".chart").waitFor();
     await page.locator(".scroll").evaluate((list) => list.scrollTo(0, -list.scrollHeight));
     await page.screenshot({ path: `${folder}/${name}.png` });

@@ -3,6 +3,7 @@
 import { addressOf } from "../address.ts";
 import type { Item, WindowResponse } from "../api.ts";
 import { count, number } from "../words.ts";
+import { isList } from "./ranges.ts";
 
 interface Recalled {
   question_seq: number;
@@ -81,9 +82,7 @@ export function ProfileBlock({ id, window }: { id: string; window: WindowRespons
 }
 
 export function Listed({ window }: { window: WindowResponse }) {
-  const lists = window.messages.filter(
-    ({ seq, metadata }) => seq === null && (metadata?.identifiers || metadata?.notes),
-  );
+  const lists = window.messages.filter(isList);
   if (!lists.length) return null;
   const kinds = ["identifiers", "notes"]
     .filter((kind) => lists.some((list) => list.metadata?.[kind]))

@@ -14,6 +14,8 @@ export interface Range {
   items: Item[];
   /** The messages that the model gets in place of the range. */
   summaries: Item[];
+  /** What the window repeats of the messages that have left, up to this range. */
+  excerpts?: Item;
   /** The version of the change. */
   version?: number;
   /** The question that they were recalled for. */
@@ -111,6 +113,8 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
     const { seq } = item;
     if (seq !== null) ranges.find(({ from, to }) => from <= seq && seq <= to)?.items.push(item);
   }
+  const left = ranges.findLast(({ state }) => state === "evicted");
+  if (left) left.excerpts = window.messages.findLast(isList);
   return ranges;
 }
 
@@ -127,8 +131,14 @@ export function askerOf({ state, summaries }: Range): string {
   return `The policy “${policy}” asked ${writer} for it.`;
 }
 
-export const titleOf = ({ from, state, to }: Range) =>
-  from === to ? TITLES[state].replace("these", "this") : TITLES[state];
+/** Whether an item repeats words or values of the messages that have left. */
+export const isList = ({ seq, metadata }: Item) =>
+  seq === null && Boolean(metadata?.identifiers || metadata?.notes);
+
+export function titleOf({ excerpts, from, state, to }: Range): string {
+  const title = excerpts ? "The model gets excerpts instead" : TITLES[state];
+  return from === to ? title.replace("these", "this") : title;
+}
 
 /** The number of messages on the branch of a window. Records of responses are blank. */
 export function branchLength(window: WindowResponse, hasRecords: boolean): number {

@@ -282,6 +282,11 @@ function Note({ id, range, onVersion }: NoteProps) {
             <Parts parts={summary.parts} />
           </blockquote>
         ))}
+        {range.excerpts && (
+          <blockquote class="excerpts" tabIndex={0}>
+            {range.excerpts.parts.map((part) => part.text).join("\n")}
+          </blockquote>
+        )}
         {question ? (
           <p>
             Quoted for{" "}
@@ -306,7 +311,10 @@ function Items({ id, range: { items, messages } }: Omit<NoteProps, "onVersion">)
       {items
         .filter(({ seq }) => first <= seq! && seq! <= last)
         .map(({ parts, role, seq, token_count }) => {
-          const text = parts.map((part) => part.text ?? part.name ?? `[${part.type}]`).join(" ");
+          const text = parts
+            .filter(({ type }) => type !== "step-start")
+            .map((part) => part.text ?? part.name ?? `[${part.type}]`)
+            .join(" ");
           return (
             <li key={seq}>
               {/* As an attribute, so that a search in the page finds each text once. */}

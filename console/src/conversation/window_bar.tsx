@@ -75,10 +75,34 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
             </details>
           ),
       )}
+      <Correction window={window} />
       <ProfileBlock id={context.id} window={window} />
       <Listed window={window} />
       <Versions {...{ context, window, version, onVersion }} />
     </div>
+  );
+}
+
+/** Says why the numbers in the margin do not add up to the total, unless they nearly do. */
+function Correction({ window }: { window: WindowResponse }) {
+  const { messages, instructions_tokens = 0, tools_tokens = 0, used_tokens } = window;
+  const counted = messages.reduce(
+    (sum, each) => sum + each.token_count,
+    instructions_tokens + tools_tokens,
+  );
+  const change = used_tokens - counted;
+  if (Math.abs(change) <= Math.max(10, counted / 100)) return null;
+  return (
+    <details class="setting">
+      <summary>
+        Its parts have {count(counted, "token")}, {change < 0 ? "less" : "plus"} a correction of{" "}
+        {number(Math.abs(change))}
+      </summary>
+      <p>
+        Each part is counted when it is stored. The total also follows what the provider has billed,
+        and leaves out what the model does not read again, such as old reasoning.
+      </p>
+    </details>
   );
 }
 

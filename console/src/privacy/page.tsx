@@ -52,9 +52,6 @@ export function PrivacyPage() {
 
   return (
     <main class="cluster privacy">
-      <a class="back" href="#/" aria-label="All conversations">
-        ←
-      </a>
       <h1>Export or erase a user</h1>
       <p class="quiet">
         Select conversations by a metadata field, by the beginning of their ids, or by both. Deleted
