@@ -197,7 +197,7 @@ wheel: $(VENV)/.python
 
 chat-nextjs: $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build
-	$(BIN)/contextstore dev --cors-origins http://localhost:3000 $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
+	$(BIN)/contextstore dev $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
 	$(WITH) node npm --prefix examples/chat-nextjs run dev
 
 chat-python: $(VENV)/.node

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from context_node.http import openapi
 from context_node.http.app import all_routes
 from contextstore import Context, history_tools
 from support.clients.history_calls import MISTAKES, fill
-from support.clients.typescript_client import CLIENT, build_client, npm
+from support.clients.typescript_client import CLIENT, INSTALLED, build_client, npm
 from support.fault_runs.machines import logs_on_error
 from support.fault_runs.typescript_run import TypescriptRun
 from support.machine.effort import EFFORT
@@ -37,6 +38,25 @@ def test_the_clients_own_suite_passes(tmp_path: Path) -> None:
     with running_node(tmp_path, "--shards", "2") as node:
         result = npm("test", CONTEXTSTORE_URL=node.url, TEST_EFFORT=str(EFFORT))
     assert result.returncode == 0, result.stdout
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("package", ["ai-lowest", "ai-newest"])
+def test_the_adapter_works_at_both_ends_of_its_range(
+    package: str, node: RunningNode, tmp_path: Path
+) -> None:
+    manifest = json.loads((CLIENT / "package.json").read_bytes())
+    lowest = manifest["devDependencies"]["ai-lowest"].removeprefix("npm:ai@")
+    assert manifest["peerDependencies"]["ai"].startswith(f">={lowest} ")
+
+    copy = shutil.copytree(CLIENT, tmp_path / "client", ignore=lambda *_: ["node_modules", "dist"])
+    (copy / "node_modules").mkdir()
+    for each in INSTALLED.iterdir():
+        target = INSTALLED / package if each.name == "ai" else each
+        (copy / "node_modules" / each.name).symlink_to(target)
+    for command in "tsc", "node --test --test-force-exit test/patterns.test.mjs":
+        result = npm("exec", "-c", command, folder=copy, CONTEXTSTORE_URL=node.url)
+        assert result.returncode == 0, result.stdout
 
 
 def test_the_client_works_for_a_tenant(tmp_path: Path) -> None:

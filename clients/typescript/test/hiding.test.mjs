@@ -28,7 +28,8 @@ test("a message is hidden by its id, and shown by its seq", async () => {
   assert.deepEqual(await seen(chat), [1, 3]);
   assert.deepEqual((await chat.page({ branch: "visible" })).seqs, [1, 3]);
   assert.deepEqual((await chat.page()).hidden, [2]);
-  assert.deepEqual((await load(chat))[1].metadata, { stored: { seq: 2, hidden: true } });
+  const time = (await chat.page()).times[2];
+  assert.deepEqual((await load(chat))[1].metadata, { stored: { seq: 2, time, hidden: true } });
   await chat.unhide(2);
   assert.deepEqual(await seen(chat), [1, 2, 3]);
   await assert.rejects(chat.hide("rain"), { name: "NotFound" });

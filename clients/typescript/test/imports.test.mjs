@@ -27,7 +27,9 @@ function checkImports(chain, checked) {
 
 test("no import is circular", () => {
   const checked = new Set();
-  const frameworks = ["ai-sdk", "assistant-ui", "mastra"].map((name) => `frameworks/${name}.ts`);
+  const frameworks = ["ai-sdk", "assistant-ui", "mastra", "react"].map(
+    (name) => `frameworks/${name}.ts`,
+  );
   for (const entry of ["index.ts", ...frameworks]) {
     checkImports([entry], checked);
   }

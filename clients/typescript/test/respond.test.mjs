@@ -300,7 +300,7 @@ test("a loaded chat has the active branch, with siblings, seqs and ratings", asy
   const loaded = async () =>
     (await load(chat)).map((/** @type {any} */ { parts, metadata }) => [
       parts.at(-1).text,
-      metadata,
+      plain({ ...metadata, stored: { ...metadata.stored, time: undefined } }),
     ]);
   await sendMessage(said("Count.", "q1"));
   await sendMessage(said("More.", "q2"));

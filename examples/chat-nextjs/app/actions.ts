@@ -38,7 +38,6 @@ function listed({ id, metadata, preview }: ContextResponse) {
 /** Without a title, a chat is named by its first question. */
 export async function renameChat(id: string, title: string) {
   const chat = await openChat(id);
-  await chat.info(); // Throws for a deleted chat, which `update` would create again.
   await chat.update({ metadata: { title: title.trim().slice(0, 200) || null } });
 }
 
@@ -75,19 +74,6 @@ export async function saveFact(text: string, id?: number) {
 
 export async function forgetFact(id: number) {
   await (await myChats()).forget(id);
-}
-
-/** The newest messages of the active branch, or those before a seq. */
-export async function loadMessages(id: string, beforeSeq?: number) {
-  const chat = await openChat(id);
-  const page = await chat.page({ beforeSeq, limit: 30, media: "reference" });
-  const clearedSeq = page.hidden.length ? ((await chat.info()).cleared_seq ?? 0) : 0;
-  return { ...page, clearedSeq };
-}
-
-/** Lets the browser follow the chat without a key. */
-export async function createTicket(id: string) {
-  return (await openChat(id)).ticket();
 }
 
 /** End the answers that are being written. */

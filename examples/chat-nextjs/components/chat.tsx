@@ -2,6 +2,7 @@
 
 import type { UIMessage } from "ai";
 import type { ChatRequest } from "contextstore-client/ai-sdk";
+import { type ChatPage, useMessages } from "contextstore-client/react";
 import { ListRestart, Menu, PanelRight, Square } from "lucide-react";
 import { Fragment, useEffect, useRef, useState } from "react";
 import { clearContext, stopAnswer, unclearContext } from "@/app/actions";
@@ -10,16 +11,20 @@ import { Composer } from "./composer";
 import { MessageView } from "./message";
 import { Parts } from "./parts";
 import { useShell } from "./shell";
-import { type Page, type Source, useMessages } from "./use-messages";
 import { Window } from "./window";
 
 /** A chat: its messages, the field for the next question, and what the model sees. */
-export function Chat({ id, source, first }: { id: string; source: Source; first: Page }) {
-  const { messages, siblings, previous, clearedSeq, isOffline, loadOlder, change } = useMessages(
-    id,
-    source,
-    first,
-  );
+export function Chat({
+  id,
+  consoleUrl,
+  first,
+}: {
+  id: string;
+  consoleUrl: string;
+  first: ChatPage;
+}) {
+  const live = useMessages(`/api/chats/${id}`, { first });
+  const { messages, siblings, previous, clearedSeq, isOffline, loadOlder } = live;
   const { chats, refresh, attempt, setNotice } = useShell();
   const [isSending, setSending] = useState(false);
   /** A new question, until it comes from the store. */
@@ -73,7 +78,6 @@ export function Chat({ id, source, first }: { id: string; source: Source; first:
   }
 
   const title = chats.find((chat) => chat.id === id)?.title ?? (last ? "Chat" : "New chat");
-  const consoleUrl = `${source.baseUrl}/#/${source.prefix}${source.contextId}`;
   return (
     <>
       <main>
@@ -121,7 +125,6 @@ export function Chat({ id, source, first }: { id: string; source: Source; first:
                   isCleared={message.seq <= clearedSeq}
                   isSending={isSending}
                   send={send}
-                  onChange={(fields) => change(message.seq, fields)}
                 />
                 {message === lastCleared && (
                   <p className="divider">

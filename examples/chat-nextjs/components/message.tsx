@@ -20,7 +20,6 @@ import { ConfirmButton, CopyButton, IconButton } from "./buttons";
 import { Composer } from "./composer";
 import { Parts } from "./parts";
 import { useShell } from "./shell";
-import { ERASED } from "./use-messages";
 
 interface Props {
   chatId: string;
@@ -35,13 +34,11 @@ interface Props {
   /** Whether a request is on its way. */
   isSending: boolean;
   send: (request: ChatRequest) => Promise<boolean>;
-  /** Shows a change at once. The stream reports it only while it is connected. */
-  onChange: (fields: Partial<Message>) => void;
 }
 
 /** One message with its buttons. */
 export function MessageView(props: Props) {
-  const { chatId, message, before, versions, isLast, isCleared, isSending, send, onChange } = props;
+  const { chatId, message, before, versions, isLast, isCleared, isSending, send } = props;
   const { seq, role, metadata, erased, hidden, usage } = message;
   const { attempt, refresh } = useShell();
   const [isEditing, setEditing] = useState(false);
@@ -76,19 +73,15 @@ export function MessageView(props: Props) {
 
   function rate(chosen: "up" | "down") {
     const rating = metadata.rating === chosen ? null : chosen;
-    attempt("save your rating", async () => onChange(await rateMessage(chatId, seq, rating)));
+    attempt("save your rating", () => rateMessage(chatId, seq, rating));
   }
 
   const toggleHidden = () =>
-    attempt(`${hidden ? "show" : "hide"} the message`, async () => {
-      await setHidden(chatId, seq, !hidden);
-      onChange({ hidden: !hidden });
-    });
+    attempt(`${hidden ? "show" : "hide"} the message`, () => setHidden(chatId, seq, !hidden));
 
   const erase = () =>
     attempt("erase the message", async () => {
       await eraseMessage(chatId, seq);
-      onChange(ERASED);
       await refresh(); // It may be the title.
     });
 

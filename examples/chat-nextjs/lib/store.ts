@@ -11,6 +11,9 @@ import { currentUser } from "./user";
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
 const store = new Store();
 
+/** How a page reads messages. It loads their files one by one. */
+export const PAGE = { limit: 30, media: "reference" } as const;
+
 const recall = { scope: "user" };
 
 /** Whether the model remembers the user's other chats. Keep this with your user's settings. */

@@ -21,11 +21,12 @@ import {
   type UIMessage,
   type UIMessageChunk,
   type UIMessageStreamOptions,
+  type UIMessageStreamWriter,
 } from "ai";
 import type { Message } from "../api.js";
 import type { Context } from "../context.js";
 import { unfinished } from "../draft.js";
-import { Conflict, ContextStoreError, NotFound, TooLarge } from "../errors.js";
+import { Conflict, ContextStoreError, TooLarge } from "../errors.js";
 import { newKey } from "../exchange.js";
 import { Lease } from "../lease.js";
 import { checkOptions } from "../options.js";
@@ -43,12 +44,14 @@ import {
   without,
   WRITER,
 } from "./forms.js";
+import { findChat } from "./history.js";
 import { HIDDEN, isSaid, storeQuestion } from "./questions.js";
 import { replayed } from "./resume.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { AnswerWriter, type Begun } from "./writer.js";
 
-export { load, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
+export { type ChatPage, follow, type FollowRouteOptions, loadPage } from "./follow.js";
+export { load, loadInfo, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
 export { resume } from "./resume.js";
 export { type WindowHooks, withWindow } from "./steps.js";
 
@@ -67,13 +70,18 @@ export interface ChatRequest {
 /** The tools, and what the page gets of an answer, such as `messageMetadata` or `sendSources`. */
 export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   UIMessageStreamOptions<UIMessage>,
-  "originalMessages" | "generateMessageId"
+  "originalMessages"
 > & {
   /**
    * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
-   * results of earlier turns.
+   * results of earlier turns. For tools that write data parts, give a function of the writer.
    */
-  tools?: TOOLS;
+  tools?: TOOLS | ((writer: Writer) => TOOLS);
+  /**
+   * Gets a promise that resolves when the answer is stored, such as `after` of Next.js. Without it,
+   * a serverless host may end the function when the page is closed.
+   */
+  waitUntil?: (stored: Promise<unknown>) => void;
   /**
    * Whether the page's `messages` decide what a question follows, as assistant-ui needs it for
    * edits and branches. A page that lacks the newest messages, such as those of another tab, then
@@ -82,9 +90,12 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   branches?: boolean;
 };
 
-const ANSWER_OPTIONS = [
-  "tools",
-  "branches",
+/** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
+export type Writer = UIMessageStreamWriter<any>;
+
+const OWN_OPTIONS = ["tools", "branches", "waitUntil", "generateMessageId", "onError"] as const;
+/** They turn the model's stream into UI messages. */
+const STREAM_OPTIONS = [
   "messageMetadata",
   "sendReasoning",
   "sendSources",
@@ -95,7 +106,6 @@ const ANSWER_OPTIONS = [
   "onStepFinish",
   "onEnd",
   "onFinish",
-  "onError",
 ] as const;
 
 /** The arguments of `streamText` that come from the store. */
@@ -122,22 +132,24 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  *
  * @param chat - The context of the chat. Check yourself who may use it.
  * @param request - The JSON body that `useChat` has sent.
- * @param ask - Calls the model: `(window) => streamText({ model, ...window })`.
+ * @param ask - Calls the model: `(window) => streamText({ model, ...window })`. Its second
+ *   argument writes data parts. It may also return the result of `createUIMessageStream`.
  * @returns The stream of UI messages that `useChat` reads.
  * @throws `TypeError` if the request has no message.
  */
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,
   request: ChatRequest,
-  ask: (input: ModelInput<TOOLS>) => AskedModel | Promise<AskedModel>,
+  ask: (input: ModelInput<TOOLS>, writer: Writer) => Asked | Promise<Asked>,
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
-  checkOptions(options, ANSWER_OPTIONS);
-  const { tools } = options;
+  checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
+  const { chunks, writer: parts, close } = openStream(options.onError);
+  const tools = typeof options.tools === "function" ? options.tools(parts) : options.tools;
   chat = withCall(chat, { tools: await definitionsOf(tools) });
   let begun: Begun | Response;
   try {
-    begun = await begin(chat, request, options);
+    begun = await begin(chat, request, tools, options);
   } catch (error) {
     if (error instanceof BadRequest) return new Response(error.message, { status: 400 });
     if (error instanceof Conflict) return new Response(error.message, { status: 409 });
@@ -152,39 +164,71 @@ export async function respond<TOOLS extends ToolSet = {}>(
   if (begun instanceof Response) return begun;
   const { answer, window } = begun;
   const writer = new AnswerWriter(chat, begun, tools);
-  let asked: AskedModel;
   try {
-    asked = await ask({
+    const input: ModelInput<TOOLS> = {
       messages: await convertToModelMessages(window.messages, { tools }),
       ...(tools && { tools }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),
-    });
+    };
+    parts.merge(toChunks(await ask(input, parts), writer, answer, { ...options, tools }));
+    close();
   } catch (error) {
     await writer.finish("failed").catch(unlessEnded); // So the next try need not wait for this one.
     throw error;
   }
-  const chunks = toUIMessageStream({
+  // The answer goes on if the page is closed. Its stream ends when all of it is stored.
+  const page = openStream();
+  const stored = writer.write(chunks, page.writer.write).finally(page.close);
+  options.waitUntil?.(stored);
+  return createUIMessageStreamResponse({ stream: page.chunks });
+}
+
+/** The result of `streamText` or of an agent's `stream`, or a stream of UI messages. */
+type Asked =
+  Pick<Parameters<typeof toUIMessageStream>[0], "stream"> | ReadableStream<UIMessageChunk>;
+
+/** A stream that ends after `close`, once all streams that were merged into it have ended. */
+function openStream(onError?: AnswerOptions["onError"]) {
+  let writer!: Writer;
+  let close!: () => void;
+  const chunks = createUIMessageStream({
+    execute: (given) => new Promise<void>((done) => ([writer, close] = [given.writer, done])),
+    onError,
+  });
+  return { chunks, writer, close };
+}
+
+function toChunks(
+  asked: Asked,
+  writer: AnswerWriter,
+  answer: UIMessage,
+  options: AnswerOptions & { tools?: ToolSet },
+): ReadableStream<UIMessageChunk> {
+  if (asked && "getReader" in asked) {
+    const unused = STREAM_OPTIONS.find((name) => Reflect.get(options, name) !== undefined);
+    if (unused)
+      throw new TypeError(`Give ${unused} to your own stream of UI messages, not to respond.`);
+    return asked;
+  }
+  const stream = asked?.stream;
+  if (!stream)
+    throw new TypeError("Return the result of streamText or of createUIMessageStream to respond.");
+  return toUIMessageStream({
     ...options,
-    stream: writer.counted(asked.stream),
+    stream: writer.counted(stream),
     originalMessages: [answer],
     generateMessageId: () => answer.id,
   });
-  // The answer goes on if the page is closed. Its stream ends when all of it is stored.
-  const stream = createUIMessageStream({
-    execute: ({ writer: page }) => writer.write(chunks, page.write),
-  });
-  return createUIMessageStreamResponse({ stream });
 }
-
-type AskedModel = Pick<Parameters<typeof toUIMessageStream>[0], "stream">;
 
 /** Store what a page has sent. Returns the answer to write, or the response if there is none. */
 async function begin(
   chat: Context,
   { messages, message = messages?.at(-1), trigger, messageId }: ChatRequest,
-  { tools, branches }: AnswerOptions,
+  tools: ToolSet | undefined,
+  { branches, generateMessageId = generateId }: AnswerOptions,
 ): Promise<Begun | Response> {
   if (!message) throw new TypeError("The request has no message. Give respond what useChat sent.");
   if (!message.id || typeof message.id !== "string" || !Array.isArray(message.parts)) {
@@ -221,7 +265,7 @@ async function begin(
   if (stored.hidden) throw new Conflict(HIDDEN);
   const { last_seq: ifSeq } = page;
   const old = following.find(isSaid);
-  const answer: UIMessage = { id: generateId(), role: "assistant", parts: [] };
+  const answer: UIMessage = { id: generateMessageId(), role: "assistant", parts: [] };
   try {
     let parent = page.head_seq;
     if (old) {
@@ -252,7 +296,7 @@ async function beginAgain(
   tools: ToolSet | undefined,
   attempt = 1,
 ): Promise<Begun | Response> {
-  const before = await chat.info().catch(unlessMissing);
+  const before = await findChat(chat);
   const options = { limit: 1, media: "reference" } as const;
   const page = await chat.page({ ...options, format: "ai-sdk" });
   const [stored] = page.messages as UIMessage[];
@@ -302,10 +346,6 @@ async function beginAgain(
 function isAboutMessage(error: unknown): error is ContextStoreError {
   if (!(error instanceof ContextStoreError)) return false;
   return Boolean(error.details?.sha256) || /^message\b/.test(error.details?.field ?? "");
-}
-
-function unlessMissing(error: unknown): undefined {
-  if (!(error instanceof NotFound)) throw error;
 }
 
 /**

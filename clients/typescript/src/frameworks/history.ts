@@ -1,17 +1,23 @@
 /** Reads a chat for a page that is loaded. */
 
 import type { UIMessage } from "ai";
+import type { ContextResponse } from "../api.js";
 import type { Context, Page } from "../context.js";
+import { NotFound } from "../errors.js";
 import { checkOptions } from "../options.js";
 import { forPage, marked, STORED } from "./forms.js";
 
 /** Number of messages that are read at once. */
 const PAGE = 500;
+/** A person is waiting for these reads. It is long enough for an election. */
+export const TIMEOUT_MS = 5_000;
 
 /** The field `stored` in the metadata of a message that `load` returns. */
 export interface Stored {
   /** For `patchMessageMetadata`, `hide` and `eraseMessage`. */
   seq: number;
+  /** When it was written, in ISO 8601. For an answer, that is when it was last saved. */
+  time: string;
   /** The seqs of all its versions, oldest first, if it has several: for `switchBranch`. */
   siblings?: number[];
   /** It is hidden from the model, or cleared. */
@@ -21,6 +27,8 @@ export interface Stored {
 export interface LoadOptions {
   /** `reference` gives the path of each larger file instead of its content. */
   media?: "inline" | "reference";
+  /** Milliseconds after which a read throws `Unavailable`, with all its retries; by default 5,000. */
+  timeoutMs?: number;
 }
 
 /** All branches of a chat, as assistant-ui takes them. */
@@ -32,16 +40,23 @@ export interface Tree {
 
 /**
  * The newest `limit` messages of the active branch, for `useChat`. Their metadata has `stored`, and
- * what was patched, such as a rating. Erased messages are left out.
+ * what was patched, such as a rating. Erased messages are left out, and a deleted chat has none.
+ *
+ *     const older = await load(chat, { beforeSeq: messages[0].metadata.stored.seq });
+ *
+ * @throws `Unavailable` if the store does not respond within `timeoutMs`.
  */
-export async function load(
+export async function load<M extends UIMessage = UIMessage>(
   chat: Context,
-  options: LoadOptions & { limit?: number } = {},
-): Promise<UIMessage[]> {
-  checkOptions(options, ["limit", "media"]);
-  const { limit = 50, media } = options;
+  options: LoadOptions & { limit?: number; beforeSeq?: number } = {},
+): Promise<M[]> {
+  checkOptions(options, ["limit", "beforeSeq", "media", "timeoutMs"]);
+  const { limit = 50, media, timeoutMs = TIMEOUT_MS } = options;
+  chat = chat.within(timeoutMs);
+  if (!(await isActive(chat))) return [];
   const found: UIMessage[] = [];
-  for (let beforeSeq: number | null | undefined; beforeSeq !== null && found.length < limit;) {
+  let beforeSeq: number | null | undefined = options.beforeSeq;
+  while (beforeSeq !== null && found.length < limit) {
     const count = Math.min(PAGE, limit - found.length);
     const page: Page<"ai-sdk"> = await chat.page({
       beforeSeq,
@@ -52,14 +67,16 @@ export async function load(
     found.unshift(...shown(page));
     beforeSeq = page.previous;
   }
-  return found;
+  return found as M[];
 }
 
 /** The messages of all branches as `load` gives them, for `threadHistory`. */
 export async function loadTree(chat: Context, options: LoadOptions = {}): Promise<Tree> {
-  checkOptions(options, ["media"]);
-  const { media } = options;
+  checkOptions(options, ["media", "timeoutMs"]);
+  const { media, timeoutMs = TIMEOUT_MS } = options;
+  chat = chat.within(timeoutMs);
   const tree: Tree = { headId: null, messages: [] };
+  if (!(await isActive(chat))) return tree;
   /** By seq, the id of the last message that a page shows up to there. */
   const ids = new Map<number, string | null>();
   for (let afterSeq: number | null = 0; afterSeq !== null;) {
@@ -82,6 +99,33 @@ export async function loadTree(chat: Context, options: LoadOptions = {}): Promis
   return tree;
 }
 
+/**
+ * A chat's metadata, status and sizes, for example to check its owner. It is undefined if the chat
+ * has not begun, or was purged.
+ *
+ * @throws `Unavailable` if the store does not respond within `timeoutMs`.
+ */
+export function loadInfo(
+  chat: Context,
+  options: Pick<LoadOptions, "timeoutMs"> = {},
+): Promise<ContextResponse | undefined> {
+  checkOptions(options, ["timeoutMs"]);
+  return findChat(chat.within(options.timeoutMs ?? TIMEOUT_MS));
+}
+
+/** The state of a chat; undefined if it has not begun, or was purged. */
+export function findChat(chat: Context): Promise<ContextResponse | undefined> {
+  return chat.info().catch((error) => {
+    if (!(error instanceof NotFound)) throw error;
+    return undefined;
+  });
+}
+
+/** Whether a chat exists and is not deleted. */
+export async function isActive(chat: Context): Promise<boolean> {
+  return (await findChat(chat))?.status === "active";
+}
+
 function shown(page: Page<"ai-sdk">): UIMessage[] {
   return (page.messages as UIMessage[]).map((message, index) =>
     marked(forPage(message), { [STORED]: storedField(page, page.seqs[index]!) }),
@@ -89,8 +133,15 @@ function shown(page: Page<"ai-sdk">): UIMessage[] {
 }
 
 /** The field `stored` of a page's message. */
-export function storedField({ siblings, hidden }: Omit<Page, "messages">, seq: number): Stored {
-  const stored: Stored = { seq, ...(siblings[seq] && { siblings: siblings[seq] }) };
+export function storedField(
+  { siblings, hidden, times }: Pick<Page, "siblings" | "hidden" | "times">,
+  seq: number,
+): Stored {
+  const stored: Stored = {
+    seq,
+    time: times[seq]!,
+    ...(siblings[seq] && { siblings: siblings[seq] }),
+  };
   if (hidden.includes(seq)) stored.hidden = true;
   return stored;
 }

@@ -5,7 +5,7 @@ import type { Message } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { ENDING, forPage, marked, markOf, STORED, UNFINISHED, without } from "./forms.js";
-import { storedField } from "./history.js";
+import { isActive, storedField, TIMEOUT_MS } from "./history.js";
 import { chunksBetween, isBehind, lastChunk } from "./replay.js";
 
 /** Number of the newest messages among which `resume` looks for an answer. */
@@ -18,6 +18,7 @@ const RESUMED_MAX = 10;
  * may have lost its connection at any time before. Without an answer, the response is 204.
  */
 export async function resume(chat: Context): Promise<Response> {
+  if (!(await isActive(chat.within(TIMEOUT_MS)))) return new Response(null, { status: 204 });
   const page = await chat.page({ limit: RESUMED_MAX, media: "reference" });
   const answer = page.messages.findLast((each) => markOf(each, UNFINISHED)) ?? page.messages.at(-1);
   // Answers of 0.2 have no ending, but only those of the AI SDK begin with this part.

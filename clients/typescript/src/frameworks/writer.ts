@@ -35,6 +35,8 @@ import { type FinishedStep, withStep } from "./usage.js";
 
 /** How long a step waits for the chunks of the step before it, which need no network. */
 const STEP_WAIT_MS = 5_000;
+/** The window has not counted a tool's real error, so a longer one might not fit. */
+const ERROR_CHARACTERS_MAX = 2_000;
 /** The field with the number of finished steps, on its way to `AnswerWriter`. */
 const STEPS = "finishedSteps";
 
@@ -283,7 +285,10 @@ export class AnswerWriter {
       tools: this.tools,
     });
     return {
-      messages: [...earlier, ...(step.experimental_steeringMessages ?? [])],
+      messages: [
+        ...withRealErrors(earlier, responseMessages),
+        ...(step.experimental_steeringMessages ?? []),
+      ],
       instructions: isInWindow ? [] : instructions,
     };
   }
@@ -304,6 +309,24 @@ export class AnswerWriter {
     const parts = this.newest.parts.slice(this.lengths[this.dropped - 1] ?? 0);
     return [...window.messages.filter(({ id }) => id !== answer.id), { ...this.newest, parts }];
   }
+}
+
+/**
+ * The stored answer has a tool's error as `onError` has masked it for the page. The model needs the
+ * real one to correct its call, and only the SDK's own messages have that.
+ */
+function withRealErrors(messages: ModelMessage[], own: readonly ModelMessage[]): ModelMessage[] {
+  const isError = (part: any) => part.output?.type.startsWith("error-");
+  const errors: any[] = own
+    .flatMap(({ role, content }) => (role === "tool" ? content : []))
+    .filter((part) => isError(part) && JSON.stringify(part).length <= ERROR_CHARACTERS_MAX);
+  const withReal = (part: any) => {
+    const real = isError(part) && errors.find(({ toolCallId }) => toolCallId === part.toolCallId);
+    return real ? { ...part, output: real.output } : part;
+  };
+  return messages.map((each) =>
+    each.role === "tool" ? { ...each, content: each.content.map(withReal) } : each,
+  );
 }
 
 /** A test of whether a message of the model has a tool result that is not yet in `answer`. */

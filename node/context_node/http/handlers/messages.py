@@ -329,6 +329,7 @@ def encode_page(page: Page, format: str) -> bytes:
         [each.origin["seq"] for each in traced],
         {str(each["seq"]): each["metadata"] for each in stored if each.get("metadata")},
         *position,
+        times={str(each["seq"]): each["inserted_at"] for each in stored},
         erased=[each["seq"] for each in stored if each.get("erased")] or UNSET,
         hidden=[each["seq"] for each in stored if each.get("hidden")] or UNSET,
     )

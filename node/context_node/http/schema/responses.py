@@ -177,6 +177,8 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     next: Seq | None
     head_seq: Count
     siblings: Siblings
+    times: dict[str, Timestamp]
+    """By seq, when each message was written."""
     erased: list[Seq] | UnsetType = UNSET
     """The erased messages of the page, if it has any."""
     hidden: list[Seq] | UnsetType = UNSET

@@ -1,13 +1,12 @@
-import { loadMessages } from "@/app/actions";
+import { loadPage } from "contextstore-client/ai-sdk";
 import { Chat } from "@/components/chat";
-import { openChat } from "@/lib/store";
+import { openChat, PAGE } from "@/lib/store";
 
 export default async function Page({ params }: PageProps<"/chat/[id]">) {
   const { id } = await params;
-  const source = {
-    baseUrl: process.env.CONTEXTSTORE_PUBLIC_URL ?? "http://127.0.0.1:4000",
-    prefix: process.env.CONTEXTSTORE_PREFIX ?? "",
-    contextId: (await openChat(id)).id,
-  };
-  return <Chat key={id} id={id} source={source} first={await loadMessages(id)} />;
+  const chat = await openChat(id);
+  const { CONTEXTSTORE_PUBLIC_URL = "http://127.0.0.1:4000", CONTEXTSTORE_PREFIX = "" } =
+    process.env;
+  const consoleUrl = `${CONTEXTSTORE_PUBLIC_URL}/#/${CONTEXTSTORE_PREFIX}${chat.id}`;
+  return <Chat key={id} id={id} consoleUrl={consoleUrl} first={await loadPage(chat, PAGE)} />;
 }

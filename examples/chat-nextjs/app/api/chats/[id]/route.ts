@@ -1,8 +1,13 @@
 import type { UIMessage } from "ai";
-import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
+import { type ChatRequest, follow, respond } from "contextstore-client/ai-sdk";
 import { after } from "next/server";
 import { ask } from "@/lib/model";
-import { openChat, toolsOf } from "@/lib/store";
+import { openChat, PAGE, toolsOf } from "@/lib/store";
+
+/** The messages and their live stream, for `useMessages`. */
+export async function GET(request: Request, { params }: RouteContext<"/api/chats/[id]">) {
+  return follow(await openChat((await params).id), request, PAGE);
+}
 
 /**
  * A question, an edit, a request for another answer, or an approval. The response says only whether
@@ -19,10 +24,8 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
   if ([body.message.parts].flat().some(isRemoteFile)) {
     return new Response("Send the file, not its URL.", { status: 400 });
   }
-  const response = await respond(chat, body, ask, { tools: await toolsOf(chat) });
-  if (!response.ok) return response;
-  after(() => response.text()); // Keeps a serverless function alive until the answer is stored.
-  return new Response(null, { status: 204 });
+  const response = await respond(chat, body, ask, { tools: await toolsOf(chat), waitUntil: after });
+  return response.ok ? new Response(null, { status: 204 }) : response;
 }
 
 /** The AI SDK would download it, so anyone could make this server call any address. */
