@@ -7,6 +7,7 @@ theme:
   name: material
   font: false # no fonts from elsewhere: the pages must work offline
   features:
+    - content.tabs.link
     - navigation.sections
     - content.code.copy
   palette:
@@ -25,6 +26,8 @@ markdown_extensions:
   - tables
   - toc:
       permalink: true
+  - pymdownx.blocks.tab:
+      alternate_style: true
   - pymdownx.highlight
   - pymdownx.superfences
   - pymdownx.snippets: # the changelog is one file, in the root
@@ -38,6 +41,7 @@ nav:
       - Python client: clients/python.md
   - Build a chat:
       - A whole chat product: using/chat.md
+      - From Postgres and Redis: using/moving.md
       - Windows: using/windows.md
       - The default window: using/agents.md
       - Policies: using/policies.md

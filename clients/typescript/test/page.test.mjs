@@ -8,10 +8,14 @@ import { after, test } from "node:test";
 
 import { MockLanguageModelV4, simulateReadableStream } from "ai/test";
 import { transform } from "esbuild";
-import { store, take } from "./support.mjs";
+import { mockModel } from "./models.mjs";
+import { store } from "./support.mjs";
 
-const PAGE = readFileSync(new URL("../../../docs/clients/typescript.md", import.meta.url), "utf8");
-const EXAMPLES = [...PAGE.matchAll(/```ts\n(.*?)```/gs)].map(([, code]) => code);
+/** @param {string} path */
+const read = (path) => readFileSync(new URL(`../../../docs/${path}`, import.meta.url), "utf8");
+/** @param {string} text */
+const examples = (text) => [...text.matchAll(/```ts\n(.*?)```/gs)].map(([, code]) => code);
+const EXAMPLES = examples(read("clients/typescript.md"));
 const NODE = /"http:\/\/127.0.0.1:4000"/;
 
 /**
@@ -66,6 +70,9 @@ test("the examples with OpenAI's client", async () => {
     asked.map((request) => request.messages.length),
     [1, 3],
   );
+
+  await run("quickstart", examples(read("using/quickstart.md"))[0]);
+  assert.equal((await store.context("hello").info()).last_seq, 2);
 
   // The last example follows the conversation until someone stops it.
   const lines = await run(
@@ -122,4 +129,53 @@ test("the route of useChat stores an answer, also if the page is closed", async 
     ],
   );
   assert.equal(model.doStreamCalls[1].prompt.length, 4);
+});
+
+for (const [index, section] of read("using/chat.md").split("\n## ").entries()) {
+  const code = examples(section).join("\n");
+  if (code) test(`the recipe ${section.split("\n")[0]}`, () => run(`recipe-${index}`, code));
+}
+
+test("the guide for moving an app", async () => {
+  const model = mockModel(["On its way."]);
+  const usage = { inputTokens: {}, outputTokens: {} };
+  const title = { content: [{ type: "text", text: "An order" }], finishReason: {}, usage };
+  model.doGenerate = async () => /** @type {any} */ (title);
+  Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
+  const app = await run(
+    "moving",
+    `export const session = { user: "mia" };
+     const model = "openai/gpt-5.2", instructions = "Be brief.", after = () => {};
+     const currentUser = () => session.user, createTools = () => ({});
+     ${examples(read("using/moving.md"))
+       .join("\n")
+       .replace(/.*next\/server.*/, "")}`,
+  );
+  const id = `moved-${Date.now()}`;
+  const url = `data:application/zip;base64,${btoa("a".repeat(100_000))}`;
+  const parts = [
+    { type: "text", text: "Where is it?" },
+    { type: "file", mediaType: "application/zip", url },
+  ];
+  const body = JSON.stringify({ id, message: { id: "q", role: "user", parts } });
+  const post = () => app.POST(new Request("http://page", { method: "POST", body }));
+  const get = (/** @type {string} */ id) => app.GET(new Request("http://page"), { params: { id } });
+  assert.match(await (await post()).text(), /way/);
+
+  const chat = store.context(id);
+  await app.nameChat(chat);
+  assert.equal((await chat.info()).metadata.title, "An order");
+  assert.equal(await app.questionsSince("mia", new Date(0)), 1);
+  const [question] = (await chat.page({ format: "ai-sdk", media: "reference" })).messages;
+  assert.equal((await (await app.download(chat, question.parts[1].url)).text()).length, 100_000);
+
+  const copy = await app.shareCopy(chat);
+  app.session.user = "eve";
+  assert.deepEqual([(await post()).status, (await get(id)).status], [403, 403]);
+  assert.equal((await (await get(copy.id)).json()).messages.length, 2);
+  assert.equal((await app.DELETE(undefined, { params: { id: copy.id } })).status, 403);
+
+  await chat.delete({ purge: true });
+  await app.nameChat(chat);
+  await assert.rejects(chat.info());
 });
