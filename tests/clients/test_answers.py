@@ -143,6 +143,22 @@ async def test_a_second_tab_gets_the_answer_after_a_tool_of_135_seconds(in_each_
 
 
 @pytest.mark.full
+async def test_a_writer_that_was_taken_for_dead_stores_no_erased_text(in_each_way: Play) -> None:
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=150).shown(20)
+        scene.writer.process.send_signal(signal.SIGSTOP)
+        await scene.other.follow(scene.id).done()
+        scene.writer.process.send_signal(signal.SIGCONT)
+        await asked.shown(70)  # By now it knows that its draft was abandoned.
+        await scene.chat.erase_message(2)
+
+        await asked.done()
+        assert not any(text for text, _ in await scene.answers("all"))
+
+    await in_each_way(check)
+
+
+@pytest.mark.full
 async def test_a_writer_that_was_taken_for_dead_still_stores_its_answer(in_each_way: Play) -> None:
     async def check(scene: Scene) -> None:
         asked = await scene.writer.ask(scene.id, words=60).shown(20)

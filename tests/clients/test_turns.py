@@ -382,3 +382,39 @@ def test_with_threads_followers_get_live_text_and_a_stop_ends_the_block(chat: Co
         wait_until(write, "the stop", every_s=0.02)
     assert (stopped.result(), turn.answer, turn.ending) == (1, shown, "stopped")
     assert texts(chat)[1] == shown
+
+
+@pytest.mark.parametrize("streams", [False, True])
+@pytest.mark.parametrize("how", ["edit", "regenerate", "purge"])
+def test_a_slow_model_does_not_undo_what_has_replaced_its_turn(
+    chat: Context, how: str, streams: bool
+) -> None:
+    with chat.turn(QUESTION) as slow:
+        window = chat.window("openai")
+        if how == "purge":
+            chat.delete(purge=True)
+        question = QUESTION if how == "regenerate" else {**QUESTION, "id": "m2"}
+        options: Any = {"edit": {"replaces": "m1"}, "regenerate": {"regenerate": "r"}}.get(how, {})
+        with chat.turn(question, **options) as new:
+            new.append(ANSWER)
+        before = list(chat.history(branch="all"))
+
+        if streams:
+            slow.write("Late", window=window)
+        else:
+            slow.append({"role": "assistant", "content": "Late"}, window=window)
+
+    assert (slow.ending, list(chat.history(branch="all"))) == ("stopped", before)
+
+
+def test_a_failed_regeneration_returns_to_the_branch_that_the_user_had(chat: Context) -> None:
+    for regenerate in None, "second":
+        with chat.turn(QUESTION, regenerate=regenerate) as turn:
+            turn.append(ANSWER)
+    chat.switch_branch(through=2)
+    chat.append({"role": "user", "content": "Why?"})
+
+    with pytest.raises(ConnectionError), chat.turn(QUESTION, regenerate="third"):
+        raise ConnectionError
+
+    assert chat.page().seqs == [1, 2, 4]

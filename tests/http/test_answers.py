@@ -183,3 +183,18 @@ async def test_a_node_without_free_streams_still_renews_leases(tmp_path: Path) -
         assert await show(api, 2, " is") == 503
         renewed = await api.call("PUT", f"{CHAT}/leases/w", {"wait_s": 6, "draft_seq": 1})
         assert renewed.json["status"] == "held"
+
+
+async def test_a_stop_covers_a_waiting_worker_but_no_later_one(tmp_path: Path) -> None:
+    async with running(tmp_path) as (api, _):
+        await save(api, "It")
+
+        async def acquire(worker: str) -> Any:
+            return (await api.call("POST", f"{CHAT}/leases/q:{worker}", {"seq": 1})).json["status"]
+
+        assert (await acquire("first"), await acquire("waiting")) == ("held", "lost")
+        await api.call("POST", f"{CHAT}/stop")
+        await api.call("DELETE", f"{CHAT}/leases/q:first")
+        assert await acquire("waiting") == "stopped"
+        await api.call("DELETE", f"{CHAT}/leases/q:waiting")
+        assert await acquire("later") == "held"

@@ -7,7 +7,7 @@
 
 import type { AppendResponse, Message } from "./api.js";
 import type { Ending } from "./endings.js";
-import { Conflict, Unavailable } from "./errors.js";
+import { Conflict, Stopped, Unavailable } from "./errors.js";
 import { type Lease, RETRY_MS, type Sender } from "./lease.js";
 
 const SAVE_MS = 2_000;
@@ -142,7 +142,8 @@ export class Draft {
       if (this.isClosed) return;
       try {
         await job().catch(async (error) => {
-          if (error instanceof Conflict) await this.check();
+          if (error instanceof Stopped) this.ending = "stopped";
+          else if (error instanceof Conflict) await this.check();
           if (!this.ending) throw error;
         });
       } catch (error) {

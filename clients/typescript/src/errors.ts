@@ -155,6 +155,8 @@ export function parseError(status: number, body: string, requestId: string): Con
     // It is no JSON.
   }
   const code = problem.error;
+  if (problem.details?.lease === "stopped")
+    return new Stopped(problem.message, code, status, problem.details, requestId);
   let kind = BY_CODE[code] ?? BY_STATUS[status] ?? (status >= 500 ? ServerError : InvalidRequest);
   // The URL is wrong. The context may exist.
   if (kind === NotFound && ["", "route_not_found"].includes(code)) kind = InvalidRequest;

@@ -39,6 +39,8 @@ export class Lease {
   /** Called when a renewal has changed one of these fields. */
   onNews = () => {};
 
+  readonly stopping = new AbortController();
+
   private readonly claim: Claim;
   private touchedAt = 0;
   private renewedAt = 0;
@@ -65,6 +67,7 @@ export class Lease {
   async acquire(): Promise<boolean> {
     const response = await this.send("POST", { body: { seq: this.seq } });
     if (!(response ? response.status !== "lost" : await this.claim.acquire())) return false;
+    this.isStopped ||= response?.status === "stopped";
     this.hold();
     return true;
   }
@@ -134,6 +137,7 @@ export class Lease {
     }
     this.isRenewing = false;
     if (hasNews) this.onNews();
+    if (this.isStopped) this.stopping.abort();
     const pauseMs = !this.isWaiting ? RENEW_MS : hasNews ? 0 : RETRY_MS;
     this.schedule(askedAt + pauseMs - performance.now());
   }

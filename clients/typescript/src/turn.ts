@@ -165,7 +165,13 @@ export class Turn {
       if (!(await lease.acquire())) await context.shared.exchange.runtime.sleep(POLL_INTERVAL_MS);
       await this.poll();
     }
-    if (this.answer === undefined && this.storedDraft && this.hasMovedOn) {
+    if (this.answer === undefined && lease.isStopped) {
+      // A stop came while this worker waited.
+      [this.answer, this.ending] = [
+        (this.storedDraft && answerIn([this.storedDraft])) ?? "",
+        "stopped",
+      ];
+    } else if (this.answer === undefined && this.storedDraft && this.hasMovedOn) {
       this.answer = answerIn([this.storedDraft]);
       this.ending = this.storedDraft.metadata.ending as Ending;
     }
@@ -198,6 +204,12 @@ export class Turn {
     draft.update({ ...draft.form, parts });
   }
 
+  /** Give this to the model's call, so that a stop also ends a model that is silent. */
+  get signal(): AbortSignal {
+    this.lease.listen(true);
+    return this.lease.stopping.signal;
+  }
+
   private newDraft(): Draft {
     const metadata = { [MARK]: this.id, [DRAFT]: true };
     const form = { id: `answer-${newKey()}`, role: "assistant", parts: [], metadata };
@@ -212,7 +224,9 @@ export class Turn {
   }
 
   private save(message: object): Promise<AppendResponse> {
-    return this.context.post(message, { window: this.streamed.window, create: false });
+    // With the lease, the node refuses a new answer to a question that was replaced meanwhile.
+    const headers = this.draft?.seq ? {} : { "Context-Lease": this.lease.id };
+    return this.context.post(message, { window: this.streamed.window, create: false, headers });
   }
 
   /** Store the text from `write` as the answer. The errors are those of `append`. */
@@ -249,13 +263,15 @@ export class Turn {
   }
 
   /**
-   * End the answer as `failed`, and throw the error again. If the error is `Stopped`, it is not
+   * End the answer as `failed`, and throw the error again. After a stop, it is not
    * thrown, and the text so far becomes `answer`.
    */
   async fail(error: unknown): Promise<void> {
     if (error instanceof Unavailable) this.lease.drop(); // A release would only wait again.
-    await (this.leaving ??= this.end(error instanceof Stopped ? "stopped" : "failed"));
-    if (!(error instanceof Stopped)) throw error;
+    // Each SDK has its own error for an aborted signal.
+    const isStopped = error instanceof Stopped || this.lease.stopping.signal.aborted;
+    await (this.leaving ??= this.end(isStopped ? "stopped" : "failed"));
+    if (!isStopped) throw error;
     this.answer ??= this.text;
   }
 
@@ -344,6 +360,8 @@ export class Turn {
       await lease.release();
       throw new TurnTaken(TAKEN);
     }
+    if (draft && this.erased.has(draft.seq))
+      throw new Conflict("This answer was erased. Use regenerate for another.");
     const ending = this.storedDraft?.metadata.ending;
     if (!ending) return;
     if (draft && this.storedDraft!.id === draft.form.id && ending === "stopped") {

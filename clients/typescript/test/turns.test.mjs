@@ -117,3 +117,18 @@ test("a turn ends if its answer or its question was erased", async () => {
   await chat.eraseMessage(1);
   await assert.rejects(chat.turn(QUESTION, { regenerate: "again" }), /question was erased/);
 });
+
+test("a slow model does not undo an edit, and a stop aborts a silent one", async () => {
+  const chat = newChat();
+  const slow = await chat.turn({ id: "q1", role: "user", content: "Oslo?" });
+  const window = await chat.window("openai");
+  const edited = await chat.turn({ id: "q2", role: "user", content: "Rome?" }, { replaces: "q1" });
+  slow.write("Cold", { window });
+  await slow.finish().catch((error) => slow.fail(error));
+  assert.deepEqual([slow.ending, (await chat.page()).seqs], ["stopped", [2]]);
+
+  const aborted = new Promise((done) => edited.signal.addEventListener("abort", done));
+  await Promise.all([chat.stop(), aborted]);
+  await edited.fail(edited.signal.reason);
+  assert.equal((await chat.page()).messages[1].metadata.ending, "stopped");
+});

@@ -10,7 +10,7 @@ expire the leases whose renewals are waiting in its sockets.
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, get_args
 
 import msgspec
@@ -26,6 +26,7 @@ from context_node.state.api.answers import (
     LeaseView,
     Piece,
 )
+from context_node.state.api.errors import VersionConflict
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import Event
@@ -46,6 +47,22 @@ class Lease:
     idle_ticks: int = 0
     seq: int = 0
     """The newest message of its turn."""
+    waiting: set[str] = field(default_factory=set)
+    """The leases that were refused because this one has their turn."""
+    stopped_waiting: set[str] = field(default_factory=set)
+    """Those that were waiting at a stop. It applies to them too, but not to a later retry."""
+    is_revoked: bool = False
+    """Whether its answer has no place any more, as after an edit or a purge."""
+
+    def stop(self) -> None:
+        """Tell the writer to end its answer."""
+        self.status, self.stopped_waiting = "stopped", set(self.waiting)
+
+    def revoke(self) -> None:
+        """Stop the writer, and let it add no further message."""
+        if self.status != "lost":
+            self.stop()
+            self.is_revoked = True
 
 
 @dataclass(slots=True)
@@ -175,6 +192,23 @@ class LiveAnswers:
             live = self.contexts[context_id] = LiveContext(replica, context_id)
         return live
 
+    def check_writer(self, context: Context | None, lease_id: str) -> None:
+        """Raise `VersionConflict` if the holder of this lease may only end its draft, and has none.
+        A new message would take the user back to the branch that they have left."""
+        if context is None or context.meta.status != ACTIVE:
+            return
+        live = self.contexts.get(context.id)
+        lease = live.leases.get(lease_id) if live and not live.seqs_of(lease_id) else None
+        if lease is None or lease.status != "stopped":
+            return
+        if lease.is_revoked or (lease.seq and lease.seq not in context.meta.branch):
+            raise VersionConflict(
+                "This answer was stopped, and the chat has gone on without it.",
+                version=context.meta.version,
+                last_seq=context.meta.last_seq,
+                lease="stopped",
+            )
+
     def piece(self, context_id: str, seq: int) -> Piece | None:
         """The live text of a message, if it has any."""
         live = self.contexts.get(context_id)
@@ -216,8 +250,11 @@ class LiveAnswers:
         if is_patched or event.kind == "message_erased":
             live.drafts.pop(event.first_seq, None)
         elif event.kind in ("purged", "tombstoned"):
+            # A writer without a draft may not be listening, and a new context may get this id.
+            live.leases = {id: each for id, each in live.leases.items() if not live.seqs_of(id)}
+            for lease in live.leases.values():
+                lease.revoke()
             live.drafts.clear()
-            live.leases.clear()
         self._note_change(live)
 
     def _note_message(self, replica: Replica, context_id: str, seq: int, body: bytes) -> None:

@@ -196,6 +196,7 @@ class Service:
             recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
             settings=settings,
             defaults=defaults,
+            answers=self.answers,
             check_derived=self.erasures.check_derived,
         )
         self.deltas = Deltas(**common, appends=self.appends)

@@ -43,7 +43,9 @@ class Draft:
         """Set once the stored message is sealed."""
         self._context, self._lease, self._metadata = context, lease, metadata
         self._clock = context.exchange.nodes.clock
-        self._seq = self._saved_chars = self._shown_chars = 0
+        self.seq = 0
+        """Of the stored message; 0 until it is saved."""
+        self._saved_chars = self._shown_chars = 0
         self._save_at = self._show_at = 0.0
         self._error: ContextStoreError | None = None
         self._is_closed = self._is_saving = self._is_showing = False
@@ -92,7 +94,7 @@ class Draft:
 
     def check(self) -> Steps[None]:
         """Learn whether the node or another client has ended the draft, and how."""
-        stored = yield from self._context.message(self._seq or self.id, "reference")
+        stored = yield from self._context.message(self.seq or self.id, "reference")
         if stored.get("erased"):
             raise Conflict("This answer was erased. Use regenerate for another.")
         if not stored["metadata"].get("unfinished"):
@@ -100,7 +102,7 @@ class Draft:
             self.ending = "abandoned" if is_abandoned else "stopped"
 
     def _note_news(self) -> None:
-        self._needs_check = bool(self._seq) and self._lease.draft_seq != self._seq
+        self._needs_check = bool(self.seq) and self._lease.draft_seq != self.seq
         self._saver.set()
         self._sender.set()
 
@@ -129,7 +131,7 @@ class Draft:
             yield from self._unless_sealed(self.seal("stopped"))
         elif not lease.is_held:
             self.close()  # Another worker may have the turn. The last append finds out.
-        elif lease.is_followed and self._seq and not self._is_showing:
+        elif lease.is_followed and self.seq and not self._is_showing:
             self._is_showing = True
             yield Spawn(self._keep_showing())
         elif len(self.text) > self._saved_chars and wait_s <= 0:
@@ -140,6 +142,8 @@ class Draft:
     def _unless_sealed(self, save: Steps[None]) -> Steps[None]:
         try:
             yield from save
+        except Stopped:
+            self.ending = "stopped"
         except Conflict:
             yield from self.check()
             if self.ending is None:
@@ -149,7 +153,7 @@ class Draft:
         text, lease = self.text, self._lease
         self._save_at = self._clock() + max(SAVE_INTERVAL_S, len(text) / SAVED_CHARS_PER_S)
         yield from self._save(text, {"unfinished": True, "lease": lease.id})
-        lease.draft_seq = self._seq
+        lease.draft_seq = self.seq
         lease.listen(not self._is_closed)
 
     def _save(self, text: str, marks: Mapping[str, Any]) -> Steps[None]:
@@ -160,8 +164,12 @@ class Draft:
             "metadata": {**self._metadata, **marks},
             "open": ENDING not in marks,
         }
-        saved = yield from self._context.append([message], window=self.window, create=False)
-        self._seq, self._saved_chars = saved.seq, len(text)
+        # With the lease, the node refuses a new answer to a question that was replaced meanwhile.
+        headers = {} if self.seq else {"Context-Lease": self._lease.id}
+        saved = yield from self._context.append(
+            [message], window=self.window, create=False, headers=headers
+        )
+        self.seq, self._saved_chars = saved.seq, len(text)
 
     def _keep_showing(self) -> Steps[None]:
         exchange, path = self._context.exchange, self._context.path + "/live"
@@ -195,7 +203,7 @@ class Draft:
         offset, text = self._saved_chars, self.text
         self._shown_chars, self._show_at = len(text), self._clock() + PIECE_INTERVAL_S
         piece = {
-            "seq": self._seq,
+            "seq": self.seq,
             "offset": offset,
             "text": text[offset : offset + PIECE_CHARS_MAX],
         }

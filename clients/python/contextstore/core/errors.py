@@ -146,7 +146,9 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
         )
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else InvalidRequest)
     advice = _ADVICE.get(code, message)
-    if code in _BY_CODE:
+    if details.get("lease") == "stopped":
+        kind, advice = Stopped, message
+    elif code in _BY_CODE:
         kind = _BY_CODE[code]
     elif kind is AccessDenied and "prefix" in details:
         advice += " Give the store this prefix, or set CONTEXTSTORE_PREFIX."

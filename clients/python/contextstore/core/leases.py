@@ -75,6 +75,7 @@ class Lease:
         response = yield from self._send("POST", body={"seq": self.seq})
         if not (response["status"] != "lost" if response else (yield from self._claim.acquire())):
             return False
+        self.is_stopped |= bool(response) and response["status"] == "stopped"
         yield from self.hold()
         return True
 

@@ -119,9 +119,9 @@ class TurnCalls:
             self._set_id(self._question["id"])
             seq = yield from self._write(self._ask)
         else:
-            stored = yield from _question_of(self._context, self._question)
-            self._set_id(stored.get("id") or f"seq-{stored['seq']}")
-            seq, self._read_seq = stored["seq"], stored["seq"] - 1
+            asked = yield from _question_of(self._context, self._question)
+            self._set_id(asked.get("id") or f"seq-{asked['seq']}")
+            seq, self._read_seq = asked["seq"], asked["seq"] - 1
             yield from self._poll()
         if self.answer is None and (seq in self._erased or self._is_hidden):
             yield from self._lease.release()
@@ -135,9 +135,11 @@ class TurnCalls:
             if not (yield from self._write(self._lease.acquire)):
                 yield Pause(POLL_INTERVAL_S)
             yield from self._poll()
-        if self.answer is None and self._stored_draft and self._has_moved_on:
-            self.answer = answer_in([self._stored_draft])
-            self.ending = self._stored_draft["metadata"].get(ENDING)
+        stored = self._stored_draft
+        if self.answer is None and self._lease.is_stopped:  # A stop came while this worker waited.
+            self.answer, self.ending = answer_in([stored] if stored else []) or "", "stopped"
+        elif self.answer is None and stored and self._has_moved_on:
+            self.answer, self.ending = answer_in([stored]), stored["metadata"].get(ENDING)
         if self.answer is not None:
             yield from self._lease.release()
         elif self._must_switch or self._stored_draft:
@@ -315,6 +317,8 @@ class TurnCalls:
         if not is_acquired or self._newest["seq"] != newest:
             yield from self._lease.release()
             raise TurnTaken(TAKEN)
+        if draft and draft.seq in self._erased:
+            raise Conflict("This answer was erased. Use regenerate for another.")
         stored = self._stored_draft
         if stored is None or ENDING not in stored["metadata"]:
             return

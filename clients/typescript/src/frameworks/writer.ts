@@ -221,6 +221,7 @@ export class AnswerWriter {
     const headers = { "Context-Lease": id };
     if (draft.ending) {
       // This worker was taken for dead. Its answer takes the place of the abandoned half.
+      await draft.check(); // It throws if that half was erased since.
       const position = { replaces: draft.seq, ifSeq: draft.seq };
       await this.append({ ...last, id: `${last.id}~late` }, { headers, ...position });
       return ending;

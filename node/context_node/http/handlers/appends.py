@@ -115,6 +115,7 @@ async def append_messages(
         recall=query.recall,
         settings=call_settings(call, body),
         payer=call.payer(context_id) if any(each.usage for each in messages) else None,
+        lease=lease,
     )
     if operation.settings is not None and query.model is not None:
         raise InvalidRequest("With settings, give the model there.", field="model")

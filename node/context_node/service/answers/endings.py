@@ -27,7 +27,7 @@ from context_windows.messages.parts import CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 
 ALTERNATIVES_MAX = 16
-"""Number of a question's newest answers among which one with content is sought."""
+"""Number of branches among which an answer with content is sought."""
 
 CANCELLED = "It was cancelled."
 """The result of a tool call whose answer has ended. The TypeScript client writes the same."""
@@ -81,10 +81,14 @@ class Endings:
         siblings = meta.tree.siblings([seq]).get(seq, []) if seq == meta.head_seq else []
         if not siblings or not is_empty_answer(await self._read(live, seq)):
             return
-        for other in reversed(siblings[-ALTERNATIVES_MAX:]):
-            if not is_empty_answer(await self._read(live, other)):
+        # The branch that the user has left last comes first. It need not have the newest answer.
+        ends = [*siblings, *[head for head, _ in meta.tree.left]][-ALTERNATIVES_MAX:]
+        for end in reversed(ends):
+            branch = meta.tree.branch(end)
+            other = next((each for each in siblings if each in branch), None)
+            if other and not is_empty_answer(await self._read(live, other)):
                 with suppress(VersionConflict):  # The user has moved on.
-                    choice = ChooseBranch("through", other, if_version=version)
+                    choice = ChooseBranch("through", end, if_version=version)
                     await self.writes.switch_branch(live.id, choice)
                 return
 

@@ -17,7 +17,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.endings import Endings
 from context_node.service.contexts.writes import Writes
 from context_node.service.live_answers import Lease, LiveAnswers, LiveContext, Spawn
-from context_node.service.lookups import find_context
+from context_node.service.lookups import find_context, require_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.answers import LEASE_LEVEL, LEASE_S, Interruption, LeaseView, Renewal
 from context_node.state.api.errors import (
@@ -77,9 +77,15 @@ class Leases(Operations):
             return live.view(lease_id)
         turn = _turn_of(lease_id)
         earlier = [each for name, each in live.leases.items() if turn and _turn_of(name) == turn]
-        if any(each.status != "lost" for each in earlier):
-            return LeaseView("lost")
-        _add(live, lease_id).seq = seq  # It keeps other workers out during the wait below.
+        for holder in earlier:
+            if holder.status != "lost" and not holder.is_revoked:
+                if len(holder.waiting) < LEASES_MAX:
+                    holder.waiting.add(lease_id)
+                return LeaseView("lost")
+        lease = _add(live, lease_id)  # It keeps other workers out during the wait below.
+        lease.seq = seq
+        if any(lease_id in each.stopped_waiting for each in earlier):
+            lease.stop()
         is_granted = False
         try:
             is_granted = not turn or bool(earlier) or await self._is_free(live, lease_id)
@@ -128,7 +134,7 @@ class Leases(Operations):
             if lease.status != "lost" and (seq is None or name in writers)
         ]
         for lease in stopped:
-            lease.status = "stopped"
+            lease.stop()
         live.notify()
         await live.wait_until(lambda: live.drafts.keys().isdisjoint(seqs), STOP_WAIT_S)
         for lease_id in sorted(writers):
@@ -186,6 +192,7 @@ class Leases(Operations):
             await self.writes.patch_metadata(live.id, claim)
         except IdempotencyConflict:
             return self._tenure(live.replica) > LEASE_S
+        _revoke_replaced(live, lease_id)
         return True
 
     async def _expire(self, live: LiveContext, lease_id: str) -> None:
@@ -215,12 +222,23 @@ class Leases(Operations):
             with suppress(VersionConflict):
                 for seq in (drafts := live.seqs_of(lease_id)):
                     await self.endings.seal(live, seq, ending or "abandoned")
-                if ending is not None and _turn_of(lease_id) and not drafts:
+                if ending is not None and _turn_of(lease_id) and not (drafts or lease.is_revoked):
                     lease.seq = await self.endings.mark(live, lease.seq, ending)
-                await self.endings.uncover(live, lease.seq)
+                if not lease.is_revoked:
+                    await self.endings.uncover(live, lease.seq)
                 lease.status, lease.idle_ticks = "lost", 0
                 return live.notify()
         raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
+
+
+def _revoke_replaced(live: LiveContext, new_id: str) -> None:
+    """A new turn replaces those that answer the same message, or one that an edit has replaced."""
+    branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
+    for lease_id, lease in live.leases.items():
+        is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new
+        if new and is_other_turn and (lease.seq == new.seq or lease.seq not in branch):
+            lease.revoke()
+    live.notify()
 
 
 def _turn_of(lease_id: str) -> str:

@@ -24,6 +24,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.contexts.calibration import answered_extra
 from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
 from context_node.service.history import HistoryReader
+from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import (
     find_context,
     find_seq,
@@ -109,6 +110,7 @@ class Appends(Operations):
     recaller: Recaller
     settings: ContextSettings
     defaults: Defaults
+    answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
     """`MessageErasures.check_derived`."""
 
@@ -305,6 +307,8 @@ class Appends(Operations):
             command = replace(command, extra_tokens=extra)
         if request.recall or recall_for(config.policy, replica.machine.policies):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
+        if request.lease:
+            self.answers.check_writer(replica.context(context_id), request.lease)
         appended = await self._propose(replica, command, retry)
         # An import gives times, and may bring a context before the one that it names.
         if any(may_be_derived(each.fields) and not each.at_ms for each in messages):

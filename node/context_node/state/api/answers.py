@@ -90,6 +90,8 @@ def with_piece(message: dict[str, Any], piece: Piece) -> dict[str, Any] | None:
 
 def is_empty_answer(message: Mapping[str, Any]) -> bool:
     """Whether a stored message is an answer that was interrupted before its first word."""
-    return message["metadata"].get(ENDING) in ("stopped", "failed", "abandoned") and all(
-        part["type"] == "step-start" or part.get("text") == "" for part in message["parts"]
+    beside_answer = "step-start", "data-", "source-", "reasoning"
+    return message["metadata"].get(ENDING, "completed") != "completed" and all(
+        part["type"].startswith(beside_answer) or part.get("text") == ""
+        for part in message["parts"]
     )

@@ -49,6 +49,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """None takes those that are in force."""
     payer: Payer | None = None
     """For the usage of its messages."""
+    lease: str | None = None
+    """The lease of its writer. If that was revoked, the append is refused."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
