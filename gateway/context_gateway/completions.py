@@ -128,7 +128,7 @@ class Completion:
             return limits, self._as_prompt({})
         request, fitter, self._limits = self._request, self._services.fitter, limits
         cuts_silently = self._services.upstream.cuts_silently
-        given = {"model": request.model, "instructions": None, "tools": request.tools}
+        given = {"model": request.model, "tools": request.tools}
         request_fitter = RequestFitter(fitter, self._named, request.messages, given)
         try:
             limits, window = await request_fitter.fit(limits, count)

@@ -158,7 +158,11 @@ class PolicyKeeper:
             response: Any = await admin.put_policy(
                 policy.metadata.name, policy.spec.body(policy.metadata.name)
             )
-            return Taken(response["generation"], response["created_at"])
+            return Taken(
+                response["generation"],
+                response["created_at"],
+                response.get("retention_begins_at", ""),
+            )
         except AdminError as problem:
             if 400 <= problem.status < 500 and problem.status != 429:
                 return str(problem)
@@ -224,6 +228,7 @@ class Taken:
 
     generation: int
     created_at: str
+    retention_begins_at: str = ""
 
 
 def newest(follows: list[NodePolicies]) -> list[NodePolicies]:
@@ -282,6 +287,8 @@ def policy_status(
     loaded = sum(bool(one["generation"]) for one in nodes)
     outvoted = is_accepted and policy.spec.default and first != meta.name
     remark = f" It is not the default, because {first} is an older default." if outvoted else ""
+    if isinstance(response, Taken) and response.retention_begins_at > now:
+        remark += f" Its retention begins to purge older chats at {response.retention_begins_at}."
     rejection = "" if is_accepted else str(response)
     everywhere = bool(accepted) and loaded == len(nodes)
     kept = f" The nodes follow generation {accepted}." if rejection and accepted else ""

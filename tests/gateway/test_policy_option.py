@@ -57,3 +57,17 @@ def test_a_strategy_without_its_config_gets_an_error_that_says_what_to_do(
     with running_gateway(node.url, model.url, "--policy", "webhook", key=keys["acme"]) as gateway:
         response = gateway.http.post("/responses", json={"model": "chat", "input": "Hello"})
     assert "PUT /v1/policies/NAME" in response.json()["error"]["message"]
+
+
+@pytest.mark.slow
+def test_both_apis_give_the_model_the_instructions_of_the_policy(
+    model: Model, node: RunningNode, keys: dict[str, str]
+):
+    with Store(node.url, keys["admin"]) as admin:
+        admin.request(
+            "PUT", "/v1/policies/brief", {"strategy": "auto", "instructions": "Be brief."}
+        )
+    with running_gateway(node.url, model.url, "--policy", "brief", key=keys["admin"]) as gateway:
+        gateway.ask("Hello")
+        gateway.chat([{"role": "user", "content": "Hello"}])
+    assert model.said(-2) == model.said(-1) == [("system", "Be brief."), ("user", "Hello")]

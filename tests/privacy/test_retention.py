@@ -93,7 +93,8 @@ async def test_a_changed_policy_reaches_contexts_that_were_passed_over(tmp_path:
 
         await one.ask("PUT", "/policies/p", POLICY)
 
-        assert not await sweep(one)
+        assert await sweep(one) == {"chat"}  # The cluster's retention newly applies to it.
+        assert not await wait(one, HOLD_MS)
 
 
 async def test_an_append_before_the_expiry_in_the_log_keeps_the_context(tmp_path: Path) -> None:
@@ -164,3 +165,28 @@ async def test_expired_keys_leave_the_disk_without_a_further_write(
         assert await append(service, "chat-1", "Hello", key="new") == first
         # A replica that still has a row must not know its key, whatever the leader's setting.
         assert store.applied().clock_ms - 24 * HOUR_MS < one.node.replicas[0].machine.keys_since_ms
+
+
+@pytest.mark.parametrize(("cluster", "left"), [("", {"chat"}), ("3h", set())])
+async def test_a_deleted_policy_stops_purging(tmp_path: Path, cluster: str, left: set[str]) -> None:
+    async with served(tmp_path, shards=1, retention=cluster) as one:
+        await one.ask("PUT", "/policies/wrong", {**POLICY, "retention": "1h"})
+        await one.chat("chat", "Hello", policy={"ref": "wrong"})
+        await one.ask("DELETE", "/policies/wrong")
+
+        assert await wait(one, 2 * HOUR_MS) == {"chat"}
+        assert await wait(one, 2 * HOUR_MS) == left
+
+
+async def test_a_retention_that_newly_applies_purges_nothing_for_a_day(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("older", "Hello")
+        one.clock.now_ms += HOUR_MS
+        body = {**POLICY, "retention": "1h", "default": True}
+        begins_at = (await one.ask("PUT", "/policies/short", body))["retention_begins_at"]
+        await one.chat("newer", "Hello")
+        assert await wait(one, 23 * HOUR_MS) == {"older"}
+
+        await one.ask("PUT", "/policies/short", {**body, "token_budget": 500})
+        assert (await one.ask("GET", "/contexts/older"))["expires_at"] == begins_at
+        assert await wait(one, 2 * HOUR_MS) == set()

@@ -35,13 +35,16 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.state.api.views import NamedPolicyView, shown_setting
 from context_node.state.shard.commands import (
+    NEWEST_RULES,
     Defaults,
     DeletePolicyCommand,
     PolicyRecord,
     PolicySpec,
     PutPolicyCommand,
 )
+from context_node.state.shard.retention import HOLD_MS, retention_ms
 from context_windows import tokens
+from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor, Summarize, Webhook
 from context_windows.compaction.strategies import parse_strategy
 from context_windows.messages.parts import encode_json
@@ -109,6 +112,7 @@ class NamedPolicies(Operations):
         system = self.shards.replica(SYSTEM_SHARD)
         async with self._growing:
             check_total_size(system, [record])
+            record = _with_retention_date(system, record, self.now_ms())
             accepted(await system.propose(PutPolicyCommand(self.now_ms(), record)))
         stored = system.machine.policies[name].record
         await self._copy_stored(stored)
@@ -257,6 +261,22 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
             ) from None
 
 
+def _with_retention_date(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
+    """An unchanged policy keeps its date, because the operator stores it again and again."""
+    present = system.machine.policies.get(record.name)
+    old = present.record if present and not present.record.deleted else None
+    if old and (old.retention, old.default) == (record.retention, record.default):
+        return msgspec.structs.replace(record, retention_since_ms=old.retention_since_ms)
+    if has_previous_rules(system):  # Nodes of 0.2 would not store the date.
+        return record
+    return msgspec.structs.replace(record, retention_since_ms=now_ms)
+
+
+def has_previous_rules(replica: Replica) -> bool:
+    """Whether the cluster still follows the rules of 0.2, until its upgrade is finalized."""
+    return previous_rules.apply_to(replica.rules_in_force(NEWEST_RULES).compaction_revision)
+
+
 def _view(record: PolicyRecord) -> NamedPolicyView:
     return NamedPolicyView(
         name=record.name,
@@ -274,6 +294,9 @@ def _view(record: PolicyRecord) -> NamedPolicyView:
         tools=shown_setting(record.preamble.tools),
         retention=record.retention or UNSET,
         recall=record.recall or UNSET,
+        retention_begins_at=timestamp(record.retention_since_ms + HOLD_MS)
+        if record.retention_since_ms and retention_ms(record.retention)
+        else UNSET,
     )
 
 

@@ -167,6 +167,7 @@ def defaults_for(model: str | None, defaults: Defaults, family: str | None = Non
         token_budget=known.budget_tokens or unknown_budget,
         tokenizer=known.tokenizer,
         opening_tokens=known.rates.template.opening,
+        token_limit=known.window_tokens_max,
     )
 
 

@@ -41,6 +41,7 @@ from context_node.service.contexts.writes import GENERATED_ID_BYTES
 from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
 from context_node.state.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.state.api.requests import (
+    FOLLOW_POLICY,
     CallSettings,
     ChooseBranch,
     Fork,
@@ -188,8 +189,14 @@ async def _withheld(call: Call, view: ContextView, body: ContextBody) -> Context
 def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
     if body.metadata is not None:
         check_metadata(body.metadata, "metadata", call.limits.metadata_bytes_max)
+    if body.follow_policy and body.token_budget is not None:
+        raise InvalidRequest("Give follow_policy or token_budget, not both.", field="follow_policy")
     return msgspec.structs.replace(
-        _settings(call, body), metadata=body.metadata, recount=body.recount is True, key=key
+        _settings(call, body),
+        token_budget=FOLLOW_POLICY if body.follow_policy else body.token_budget,
+        metadata=body.metadata,
+        recount=body.recount is True,
+        key=key,
     )
 
 

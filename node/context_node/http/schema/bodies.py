@@ -91,6 +91,8 @@ class ContextBody(SettingsBody, frozen=True):
     metadata: MetadataObject | None = None
     recount: bool | None = None
     """Recount the window, also given counts."""
+    follow_policy: bool | None = None
+    """Drop the context's own budget and ratios, so that those of its policy apply."""
     withheld_seq: Count | None = None
     """Keep the messages up to the end of this one's turn from the user's other contexts. That
     cannot be undone. An import uses it."""

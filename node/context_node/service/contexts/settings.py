@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import in_thread_if, reserve_memory
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import require_context, window_bytes
-from context_node.service.policies import check_numbers, policy_spec
+from context_node.service.policies import check_numbers, has_previous_rules, policy_spec
 from context_node.service.preparation import (
     MessagePreparer,
     count_policy,
@@ -39,9 +39,9 @@ from context_node.state.api.errors import (
     Unprocessable,
     accepted,
 )
-from context_node.state.api.requests import CallSettings, PutContext, ReadWindow
+from context_node.state.api.requests import FOLLOW_POLICY, CallSettings, PutContext, ReadWindow
 from context_node.state.api.results import Put
-from context_node.state.apply.checks import model_basis, version_basis
+from context_node.state.apply.checks import check_active, model_basis, version_basis
 from context_node.state.apply.recounts import recounted_items
 from context_node.state.shard.commands import Basis, Defaults, PutConfig, Recount, Rules, key_use
 from context_node.state.shard.context import (
@@ -91,7 +91,10 @@ class ContextSettings:
     def command(self, context_id: str, request: PutContext) -> PutConfig:
         """The command for these settings, without token counts and without a window."""
         check_numbers(
-            request.token_budget, request.trigger_ratio, request.target_ratio, request.tokenizer
+            None if request.token_budget == FOLLOW_POLICY else request.token_budget,
+            request.trigger_ratio,
+            request.target_ratio,
+            request.tokenizer,
         )
         defaults = request.default_metadata
         return PutConfig(
@@ -117,13 +120,16 @@ class ContextSettings:
     async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
         """Create a context or change its own settings. Returns whether it is a new one. A request
         that changes nothing writes nothing."""
+        if request.token_budget == FOLLOW_POLICY:
+            await replica.read_barrier()
+            request = _with_own_model(replica, context_id, request)
 
         async def attempt() -> bool:
             command = self.command(context_id, request)
             await replica.read_barrier()
             if request.key is None and _changes_nothing(replica, command, request):
                 context = require_context(replica, context_id)
-                if context.meta.status == ACTIVE and not replica.machine.needs_refill(context):
+                if context.meta.status == ACTIVE and not replica.machine.needs_settings(context):
                     return False
             try:
                 command = await self._prepared(replica, command, request)
@@ -166,7 +172,7 @@ class ContextSettings:
         that it has lost. Returns what `if_version` has become by that. Raises `SettingsNeeded` if
         the call has only a hash, and the context has another one."""
         context = replica.context(context_id)
-        if context is not None and not replica.machine.needs_refill(context):
+        if context is not None and not replica.machine.needs_settings(context):
             has_hash = call is None or not call.hash or _has_hash(context, call, read)
             if has_hash and self.are_in_force(replica, context_id, call, read):
                 return if_version
@@ -267,6 +273,23 @@ class ContextSettings:
         return replace(command, recounts=recounts or await self.preparer.recount(*counting))
 
 
+def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
+    """A context that drops its budget needs its model's, which comes only with the model's name."""
+    if has_previous_rules(replica):
+        raise Unprocessable(
+            "follow_policy needs a finalized upgrade. Run `contextstore cluster finalize` first.",
+            field="follow_policy",
+        )
+    context = require_context(replica, context_id)
+    check_active(context)
+    own = context.meta.overridden or context.meta.config
+    if request.model is not None or not own.model:
+        return request
+    return replace(
+        request, model=own.alias or own.model, model_family=own.model if own.alias else None
+    )
+
+
 def settings_needed() -> SettingsNeeded:
     """The error for a call with a hash that the context does not have."""
     return SettingsNeeded(
@@ -306,7 +329,7 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
         budget = model_profile(named).budget_tokens if named else own.token_budget if own else 0
         if _model_budget(read) > budget:
             return replace(request, model=read.model, model_family=read.model_family)
-    if own and own.has_own_budget and request.model not in (None, own.model, own.alias):
+    if own and own.own_budget and request.model not in (None, own.model, own.alias):
         budget = model_profile(request.model_family or request.model or "").window_tokens_max
         if 0 < budget < own.token_budget:
             return replace(request, token_budget=budget)
@@ -343,7 +366,7 @@ def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) 
     context = replica.context(command.context_id)
     if context is None or request.recount:
         return False
-    meta, old = context.meta, context.preamble
+    meta, old = replica.machine.live_meta(context), context.preamble
     new = _preamble_after(old, command, request)
     return (
         command.settings_hash in ("", meta.settings_hash)

@@ -22,7 +22,13 @@ from context_node.state.api.errors import ApiError, accepted
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.commands import Purge, Rules
 from context_node.state.shard.context import read_meta
-from context_node.state.shard.retention import WATCH_MS, ForgetKeys, WatchRetention, retention_ms
+from context_node.state.shard.retention import (
+    HOLD_MS,
+    WATCH_MS,
+    ForgetKeys,
+    WatchRetention,
+    retention_ms,
+)
 from context_node.storage.databases import expiry
 from context_node.storage.databases.rows import ContextRow
 from context_node.storage.errors import StorageError
@@ -105,18 +111,21 @@ class Expiry:
 
     async def _expire_contexts(self, replica: Replica, progress: _Progress) -> bool:
         machine = replica.machine
-        named = {
-            name: policy.record.retention
-            for name, policy in machine.policies.items()
-            if policy.record.retention
-        }
-        durations = {ms for one in (self.default, *named.values()) if (ms := retention_ms(one))}
+        records = [policy.record for policy in machine.policies.values()]
+        retentions = self.default, *[record.retention for record in records]
+        durations = {ms for one in retentions if (ms := retention_ms(one))}
         is_used = bool(durations) or expiry.has_own_retention(replica.store)
         if is_used or machine.retention.watched_at_ms or machine.retention.default != self.default:
             await self._watch(replica, is_used)
         if not is_used:
             return False
         state, now_ms = machine.retention, self._passed_ms()
+        # The cursors pass contexts in their day of grace, so they start again when one has ended.
+        named = [
+            (at_ms, at_ms + HOLD_MS <= now_ms, record.generation)
+            for record in records
+            for at_ms in (record.retention_since_ms, record.updated_at_ms)
+        ]
         settings = named, state.default, state.held_at_ms, machine.reached_ms
         if progress.settings != settings:
             progress.settings, progress.cursors = settings, {}

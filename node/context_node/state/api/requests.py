@@ -22,6 +22,9 @@ Shown = Literal["active", "visible", "all"] | int
 """The messages that a read shows: the active branch, those of it that are not hidden, all, or the
 newest branch through a seq."""
 
+FOLLOW_POLICY = 0
+"""As a `token_budget`: drop the context's own budget and ratios, so that its policy's apply."""
+
 
 class Append(msgspec.Struct, frozen=True, gc=False):
     """Append one message, or several atomically."""

@@ -153,6 +153,8 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     tools: Tools | UnsetType = UNSET
     retention: Retention | UnsetType = UNSET
     recall: Recall | UnsetType = UNSET
+    retention_begins_at: Timestamp | UnsetType = UNSET
+    """Until then, `retention` purges no context that existed before it was set."""
 
 
 @dataclass(frozen=True, slots=True)

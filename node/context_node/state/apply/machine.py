@@ -397,7 +397,7 @@ class Machine(ShardState):
         if command.if_expired:
             if not self.retention.is_plausible(command.at_ms):
                 raise Unavailable("The clock has jumped.")
-            if not self.has_expired(context.meta, command.at_ms):
+            if not self.has_expired(context.meta, command.at_ms, is_applying=True):
                 raise conflict(context, "The context has not expired.")
         if self.restore.backup != CANCELLED:  # The next restore of the backup would repeat it.
             self.record_erasure(context, command.actor)

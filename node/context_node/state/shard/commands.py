@@ -18,6 +18,7 @@ import msgspec
 
 from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
+from context_node.state.records import record_encoder
 from context_node.state.shard.audit import Actor, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.file_state import FileCommand
@@ -83,6 +84,8 @@ class Defaults(msgspec.Struct, frozen=True, gc=False, array_like=True):
     alias: str = ""
     opening_tokens: int = 0
     """Both as in `Config`."""
+    token_limit: int = 0
+    """The largest window that `model` takes; 0 if that is unknown."""
 
 
 class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
@@ -479,6 +482,8 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     preamble: Preamble = NO_PREAMBLE
     retention: str = ""
     recall: Recall | None = None
+    retention_since_ms: int = 0
+    """When `retention` or `default` was last changed; 0 for a policy of 0.2."""
 
     @property
     def size_bytes(self) -> int:
@@ -623,8 +628,25 @@ Command = (
     | UseArchive
 )
 
-encode_command = msgspec.msgpack.Encoder().encode
+_encode = msgspec.msgpack.Encoder().encode
+_GROWN_FIELDS: Final = {
+    AppendMessages: ("create", record_encoder(Defaults)),
+    PutConfig: ("defaults", record_encoder(Defaults)),
+    PutPolicyCommand: ("record", record_encoder(PolicyRecord)),
+    CopyPolicy: ("record", record_encoder(PolicyRecord)),
+    RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
+}
+"""By type of command: its field with a record that has gained fields since 0.2, and the encoder."""
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
+
+
+def encode_command(command: Command) -> bytes:
+    """Return the bytes for the log. As in stored records, unused new fields are left out."""
+    if grown := _GROWN_FIELDS.get(type(command)):
+        name, encode = grown
+        raw = msgspec.Raw(encode(getattr(command, name)))
+        command = msgspec.structs.replace(command, **{name: raw})
+    return _encode(command)
 
 
 def is_append(data: bytes) -> bool:
@@ -632,7 +654,7 @@ def is_append(data: bytes) -> bool:
     return data.startswith(_APPEND_TAG, 1 if data[:1] < b"\xdc" else 3)
 
 
-_APPEND_TAG = encode_command(AppendMessages.__struct_config__.tag)
+_APPEND_TAG = _encode(AppendMessages.__struct_config__.tag)
 
 
 def decode_command(data: bytes) -> Command:

@@ -69,6 +69,22 @@ Status = Literal["active", "tombstoned"]
 STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
 
+class Sources(msgspec.Struct, frozen=True, array_like=True):
+    """The values that a context's requests have set, which win over its policy, and the defaults
+    for what neither sets. With these, its `Config` is worked out again when the policy changes."""
+
+    token_budget: int | None
+    trigger_ratio: float | None
+    target_ratio: float | None
+    names_policy: bool
+    """If not, the context follows whichever policy is the default."""
+    default_budget: int
+    default_trigger: float | None
+    default_target: float | None
+    token_limit: int
+    """The largest window that its model takes; 0 if that is unknown."""
+
+
 class Config(msgspec.Struct, frozen=True, array_like=True):
     """The resolved configuration. `resolve_ratios` derives omitted ratios."""
 
@@ -89,6 +105,15 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     """What the model's chat template adds to every prompt."""
     retention: str = ""
     """Its own; see `retention.py`."""
+    sources: Sources | None = None
+    """None for a context of 0.2, which copied its policy's values as if they were its own."""
+
+    @property
+    def own_budget(self) -> int | None:
+        """The budget that a request has set, if any."""
+        if self.sources is not None:
+            return self.sources.token_budget
+        return self.token_budget if self.has_own_budget else None
 
 
 class Preview(msgspec.Struct, frozen=True, array_like=True):

@@ -4,9 +4,9 @@ The system group numbers the generations; a shard only accepts newer ones. Each 
 can be parsed by the revision that wrote it. A policy that this revision cannot parse acts as the
 default strategy.
 
-At a context's creation, and at a PUT or PATCH, each value of its configuration comes from the
-request, from its policy, or from the cluster's defaults, in this order. The functions for that
-return new values or raise; they change nothing.
+Each value of a context's configuration comes from its requests, from its policy as that is now, or
+from the cluster's defaults, in this order. A changed policy touches no context: each one gets the
+new values when it is next used. The functions for that return new values or raise.
 """
 
 from dataclasses import dataclass, field
@@ -16,6 +16,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.state.api.errors import (
     InvalidPolicy,
@@ -25,11 +26,13 @@ from context_node.state.api.errors import (
     Unprocessable,
 )
 from context_node.state.api.patched_metadata import merged
+from context_node.state.api.requests import FOLLOW_POLICY
 from context_node.state.api.searches import Recall
 from context_node.state.records import record_encoder
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
-from context_node.state.shard.context import Config, ContextMeta
+from context_node.state.shard.context import Config, ContextMeta, Sources
 from context_node.state.shard.preamble_changes import not_counted
+from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import Strategy, derived_trigger
 from context_windows.compaction.strategies import (
@@ -108,7 +111,7 @@ def policy_preamble(ref: str | None, tokenizer: str, policies: dict[str, Policy]
         return NO_PREAMBLE
     if tokenizer not in policy.sizes:
         raise not_counted()
-    return msgspec.structs.replace(policy.record.preamble, sizes=policy.sizes[tokenizer])
+    return replace(policy.record.preamble, sizes=policy.sizes[tokenizer])
 
 
 def default_policy(policies: dict[str, Policy]) -> Policy | None:
@@ -149,14 +152,10 @@ def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int)
     created = old.created_at_ms if old is not None and not old.deleted else clock_ms
     generation = old.generation if old is not None else 0
     updated = old.updated_at_ms if old is not None else 0
-    new = msgspec.structs.replace(
-        record, generation=generation, created_at_ms=created, updated_at_ms=updated
-    )
+    new = replace(record, generation=generation, created_at_ms=created, updated_at_ms=updated)
     if present is not None and new == old:
         return present
-    return parse_policy(
-        msgspec.structs.replace(new, generation=generation + 1, updated_at_ms=clock_ms)
-    )
+    return parse_policy(replace(new, generation=generation + 1, updated_at_ms=clock_ms))
 
 
 def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
@@ -165,9 +164,7 @@ def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
         raise PolicyNotFound(f"There is no policy {name!r}.", name=name)
     old = present.record
     return parse_policy(
-        msgspec.structs.replace(
-            old, deleted=True, generation=old.generation + 1, updated_at_ms=clock_ms
-        )
+        replace(old, deleted=True, generation=old.generation + 1, updated_at_ms=clock_ms)
     )
 
 
@@ -180,8 +177,10 @@ def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
         spec = _default_spec(defaults.policy_ref, policies)
     policy = _named(spec, policies)
     record = policy.record if policy is not None else None
-    trigger, target = _ratios(command, record, derived_trigger(strategy_for(spec, policies)))
-    budget = _first(command.token_budget, record and record.token_budget)
+    names_policy = command.policy is not None or (spec.ref or "") == defaults.policy_ref
+    sources = _first_sources(command, names_policy=names_policy)
+    trigger, target = _ratios(sources, record, derived_trigger(strategy_for(spec, policies)))
+    budget = _first(sources.token_budget, record and record.token_budget)
     tokenizer = _first(command.tokenizer, record and record.tokenizer)
     config = Config(
         token_budget=_first(budget, defaults.token_budget),
@@ -195,28 +194,73 @@ def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
         alias=defaults.alias,
         opening_tokens=defaults.opening_tokens,
         retention=command.retention or "",
+        sources=None if previous_rules.apply_to(command.rules.compaction_revision) else sources,
     )
-    return _checked(config, policies)
+    return with_policy(_checked(config, policies), policies)
+
+
+def _first_sources(command: PutConfig, *, names_policy: bool) -> Sources:
+    return Sources(
+        token_budget=None if command.token_budget == FOLLOW_POLICY else command.token_budget,
+        trigger_ratio=command.trigger_ratio,
+        target_ratio=command.target_ratio,
+        names_policy=names_policy,
+        default_budget=command.defaults.token_budget,
+        default_trigger=command.defaults.trigger_ratio,
+        default_target=command.defaults.target_ratio,
+        token_limit=command.defaults.token_limit,
+    )
+
+
+def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
+    """Return `config` with the budget and the ratios that its policy has now."""
+    if (sources := config.sources) is None:
+        return config
+    policy = policies.get(config.policy.ref or "")
+    record, budget = policy.record if policy else None, sources.token_budget
+    if budget is None and record is not None and record.token_budget is not None:
+        budget = min(record.token_budget, sources.token_limit or record.token_budget)
+    derived = derived_trigger(strategy_for(config.policy, policies))
+    trigger, target = _ratios(sources, record, derived)
+    if target is not None and target >= (trigger or derived):
+        target = None  # The policy has lowered its trigger below the context's own target.
+    return replace(
+        config,
+        token_budget=budget or sources.default_budget,
+        has_own_budget=budget is not None,
+        trigger_ratio=trigger,
+        target_ratio=target,
+    )
+
+
+def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
+    """Return the policy that a context has named, or else the present default policy."""
+    if config.sources is None or config.sources.names_policy:
+        return config.policy
+    default, old = _default_spec(None, policies), policies.get(config.policy.ref or "")
+    # As for those that name it, deleting a policy does not change the windows of live chats.
+    return config.policy if default.ref is None and old and old.record.deleted else default
 
 
 def _ratios(
-    command: PutConfig, record: PolicyRecord | None, derived: float
+    sources: Sources, record: PolicyRecord | None, derived: float
 ) -> tuple[float | None, float | None]:
     """Trigger and target ratio, each from the request, the policy or the cluster, in this order. A
     source that sets the trigger hides the targets of later sources. A target of the policy or the
     cluster that is not below the trigger (`derived` if there is none) is dropped; only the
     request's own is refused."""
-    trigger, target = command.trigger_ratio, command.target_ratio
+    trigger, target = sources.trigger_ratio, sources.target_ratio
     if trigger is not None:
         return trigger, target
-    defaults = command.defaults
     policy_trigger = record.trigger_ratio if record is not None else None
     policy_target = record.target_ratio if record is not None else None
-    trigger = defaults.trigger_ratio if policy_trigger is None else policy_trigger
+    trigger = sources.default_trigger if policy_trigger is None else policy_trigger
     if target is not None:
         return trigger, target
     target = (
-        defaults.target_ratio if policy_target is None and policy_trigger is None else policy_target
+        sources.default_target
+        if policy_target is None and policy_trigger is None
+        else policy_target
     )
     limit = derived if trigger is None else trigger
     return trigger, target if target is not None and target < limit else None
@@ -255,7 +299,7 @@ def changed_configs(
         _named(command.policy, policies)
     if command.is_override:
         config = _changed_config(own, command, policies)
-        own = msgspec.structs.replace(own, retention=config.retention)
+        own = replace(own, retention=config.retention)
     elif command.sets_window:
         config = own = _changed_config(own, command, policies)
     else:
@@ -287,8 +331,33 @@ def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]
         alias=defaults.alias if sets_model else old.alias,
         opening_tokens=defaults.opening_tokens if sets_model else old.opening_tokens,
         retention=old.retention if command.retention is None else command.retention,
+        sources=_changed_sources(old, command, sets_model=sets_model),
     )
-    return _checked(config, policies)
+    if config.sources is None:
+        return _checked(config, policies)
+    config = with_policy(replace(config, policy=followed_spec(config, policies)), policies)
+    if config.sources and (command.trigger_ratio or command.target_ratio):
+        _checked(replace(config, target_ratio=config.sources.target_ratio), policies)
+    return config
+
+
+def _changed_sources(old: Config, command: PutConfig, *, sets_model: bool) -> Sources | None:
+    sources, defaults = old.sources, command.defaults
+    names_policy = sources.names_policy if sources else old.policy != PolicySpec()
+    names_policy |= command.policy is not None
+    if command.token_budget == FOLLOW_POLICY:
+        return _first_sources(command, names_policy=names_policy)
+    if sources is None:
+        return None
+    return replace(
+        sources,
+        token_budget=_first(command.token_budget, sources.token_budget),
+        trigger_ratio=_first(command.trigger_ratio, sources.trigger_ratio),
+        target_ratio=_first(command.target_ratio, sources.target_ratio),
+        names_policy=names_policy,
+        default_budget=defaults.token_budget if sets_model else sources.default_budget,
+        token_limit=defaults.token_limit if sets_model else sources.token_limit,
+    )
 
 
 def _checked(config: Config, policies: dict[str, Policy]) -> Config:

@@ -30,8 +30,15 @@ from context_node.state.shard.erasures import ERASED_DIGEST
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.past_windows import rewrite_record
-from context_node.state.shard.policies import Policy, policy_preamble, recall_for, strategy_for
-from context_node.state.shard.retention import RetentionState, retention_ms
+from context_node.state.shard.policies import (
+    Policy,
+    followed_spec,
+    policy_preamble,
+    recall_for,
+    strategy_for,
+    with_policy,
+)
+from context_node.state.shard.retention import HOLD_MS, RetentionState, retention_ms
 from context_node.state.shard.sharing import RecallScope, Withdrawal
 from context_node.state.window.limits import Limits, limits_of
 from context_node.state.window.recalled_blocks import source_ids, without_stale_blocks
@@ -221,7 +228,7 @@ class ShardState:
             return plan
         meta, ref = context.meta, context.meta.config.policy.ref
         if self.follows_newer_policy(context):
-            adopt_preamble(meta, self.preamble(meta.config, context.preamble))
+            self._adopt_policy(meta, context.preamble)
         meta.window.policy_generation = self._generation(ref) if ref is not None else 0
         context.plan = plan = self.live_plan(context, rules)
         return plan
@@ -254,12 +261,23 @@ class ShardState:
         return trimmed_for is not None and self.limits(context).outgrows(trimmed_for)
 
     def live_meta(self, context: Context) -> ContextMeta:
-        """A context's `meta`, or a copy with the preamble of a policy that has changed since."""
+        """A context's `meta`, or a copy with the values of a policy that has changed since."""
         if not self.follows_newer_policy(context):
             return context.meta
         meta = context.meta.copy()
-        adopt_preamble(meta, self.preamble(meta.config, context.preamble))
+        self._adopt_policy(meta, context.preamble)
         return meta
+
+    def _adopt_policy(self, meta: ContextMeta, own: Preamble) -> None:
+        meta.config = with_policy(meta.config, self.policies)
+        meta.overridden = meta.overridden and with_policy(meta.overridden, self.policies)
+        adopt_preamble(meta, self.preamble(meta.config, own))
+
+    def needs_settings(self, context: Context) -> bool:
+        """Whether the leader has to put the context's settings in force again, before a call uses
+        it: for a refill, or because another policy has become the default."""
+        config = context.meta.config
+        return followed_spec(config, self.policies) != config.policy or self.needs_refill(context)
 
     def build_plan(self, config: Config, budget: int, rules: Rules) -> Plan:
         """The plan for a configuration. `budget` is what it leaves for messages."""
@@ -402,19 +420,39 @@ class ShardState:
         context.meta.history.size_bytes += len(record)
         self.changes.add_rewrite(context, context.meta.version, record)
 
-    def expires_at_ms(self, meta: ContextMeta) -> int | None:
-        """When a context is purged unless it gets a write; None if never."""
-        retention = meta.config.retention
-        if not retention and (policy := self.policies.get(meta.config.policy.ref or "")):
-            retention = policy.record.retention
-        duration_ms = retention_ms(retention or self.retention.default)
+    def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
+        """When a context is purged unless it gets a write; None if never.
+
+        Only the leader that proposes a purge heeds that a policy is deleted. A replica that
+        `is_applying` one does not, so that it agrees with the replicas of 0.2."""
+        own, default = meta.config.retention, self.retention.default
+        policy = (
+            None if own else self.policies.get(followed_spec(meta.config, self.policies).ref or "")
+        )
+        duration_ms = retention_ms(own or (policy and policy.record.retention) or default)
+        if policy and policy.record.deleted and not is_applying:
+            # Only the cluster's retention is left, but a deletion must not purge anything sooner.
+            cluster_ms = retention_ms(default)
+            duration_ms = duration_ms and cluster_ms and max(duration_ms, cluster_ms)
         if duration_ms is None:
             return None
-        return max(meta.updated_at_ms + duration_ms, self.retention.held_until_ms(duration_ms))
+        held_ms = self.retention.held_until_ms(duration_ms)
+        return max(meta.updated_at_ms + duration_ms, held_ms, 0 if own else self._grace_ms(meta))
 
-    def has_expired(self, meta: ContextMeta, now_ms: int) -> bool:
+    def _grace_ms(self, meta: ContextMeta) -> int:
+        """A day after a policy last changed which retention applies to this context; else 0."""
+        config, changes = meta.config, [0]
+        follows_default = config.sources is not None and not config.sources.names_policy
+        for policy in self.policies.values():
+            record = policy.record
+            if record.name == config.policy.ref or (follows_default and record.default):
+                is_replaced = follows_default and record.deleted
+                changes.append(record.updated_at_ms if is_replaced else record.retention_since_ms)
+        return max(changes) + HOLD_MS if max(changes) > meta.created_at_ms else 0
+
+    def has_expired(self, meta: ContextMeta, now_ms: int, *, is_applying: bool = False) -> bool:
         """Whether a context's retention has ended at the leader's time `now_ms`."""
-        expires_at_ms = self.expires_at_ms(meta)
+        expires_at_ms = self.expires_at_ms(meta, is_applying=is_applying)
         return expires_at_ms is not None and expires_at_ms <= now_ms
 
     def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
