@@ -511,7 +511,7 @@ spec:
                       minLength: 1
                       maxLength: 200
                     policyRef:
-                      description: ContextPolicy of contexts without a policy.
+                      description: Deprecated. Set `default` in the ContextPolicy instead, which also reaches older contexts.
                       type: object
                       required: [name]
                       properties:

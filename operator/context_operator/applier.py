@@ -63,6 +63,8 @@ class Applier:
         self._kube, self._namespace, self._name, self._clock = kube, namespace, name, clock
         self._operator_namespace, self._assigns_user = operator_namespace, assigns_user
         self._applied: dict[tuple[str, str], tuple[str, float]] = {}
+        self.missing_kinds: set[str] = set()
+        """The `MONITORS` that the spec has asked for, although Kubernetes lacked their CRD."""
 
     async def budget(self, cluster: Cluster, observed: Observed) -> list[str]:
         """Apply the disruption budget. This comes first and does not depend on anything else,
@@ -119,7 +121,17 @@ class Applier:
             wished.append(
                 (True, self._stateful_set(cluster, observed.set_replicas, image, stateful_set))
             )
+        await self._fail_closed(cluster, wished)
         return await self._each(wished)
+
+    async def _fail_closed(self, cluster: Cluster, wished: list[tuple[bool, Object]]) -> None:
+        """If Kubernetes refuses a NetworkPolicy that does not exist yet, apply it without the
+        user's rules. The pods then admit only each other and the operator, not everybody."""
+        for closed in access.closed_network_policies(cluster, self._operator_namespace):
+            at = self._at(closed)
+            body = next((one for is_on, one in wished if is_on and self._at(one) == at), None)
+            if body and await self._each([(True, body)]) and await self._kube.get(*at) is None:
+                await self._each([(True, closed)])
 
     async def _of_gateway(
         self, cluster: Cluster, observed: Observed, image: str
@@ -160,6 +172,8 @@ class Applier:
                         f"Kubernetes refused {body['kind']} {body['metadata']['name']}: {problem}"
                     )
                     rejections.append(said if problem.is_permanent else Passing(said))
+                elif is_wanted:
+                    self.missing_kinds.add(body["kind"])
         return rejections
 
     async def stateful_set(

@@ -26,6 +26,8 @@ logger = logging.getLogger("contextstore.operator")
 SCAN_S = 30.0
 """Interval between scans for clusters, in case an event was lost."""
 
+KINDS = "ContextCluster", "ContextPolicy", "ContextKey", "ContextBackup"
+
 BACKOFF = Backoff(first_s=2.0, max_s=30.0)
 RECONCILE_TIMEOUT_S = 120.0
 Key = tuple[str, str]
@@ -50,6 +52,12 @@ class Metrics:
             "contextstore_operator_cluster_reconciled",
             "1 if the last reconcile of a cluster ran to its end.",
             ["cluster_namespace", "context_cluster"],
+            registry=self.registry,
+        )
+        self.conditions = Gauge(
+            "contextstore_operator_condition",
+            "1 for the present status of each condition of a resource, as of the last scan.",
+            ["cluster_namespace", "context_cluster", "kind", "name", "type", "status"],
             registry=self.registry,
         )
         self.oldest = Gauge(
@@ -188,6 +196,7 @@ class Manager:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _scan(self) -> None:
+        conditions: list[tuple[str, ...]] = []
         for namespace in self._namespaces or (None,):
             try:
                 for value in await self._environment.kube.list("ContextCluster", namespace):
@@ -200,6 +209,7 @@ class Manager:
                 await self._report_orphans(namespace)
                 records = Records(self._environment.kube, self._environment.now)
                 await records.report_orphans(namespace, self._loops)
+                conditions += await self._read_conditions(namespace)
             except KubeError as problem:
                 # The namespace may be gone, or the API server down. A restart would not help.
                 logger.warning(
@@ -208,7 +218,30 @@ class Manager:
                     problem,
                     extra={"event": "clusters_not_listed"},
                 )
+        self.metrics.conditions.clear()  # A deleted resource must not keep its alert.
+        for labels in conditions:
+            self.metrics.conditions.labels(*labels).set(1)
         self._scanned_at = self._environment.clock()
+
+    async def _read_conditions(self, namespace: str | None) -> list[tuple[str, ...]]:
+        """Return the labels of `Metrics.conditions` for all our resources."""
+        found: list[tuple[str, ...]] = []
+        for kind in KINDS:
+            for value in await self._environment.kube.list(kind, namespace):
+                meta = value["metadata"]
+                cluster = (value.get("spec") or {}).get("clusterRef") or meta
+                found += [
+                    (
+                        meta["namespace"],
+                        cluster["name"],
+                        kind,
+                        meta["name"],
+                        one["type"],
+                        one["status"],
+                    )
+                    for one in (value.get("status") or {}).get("conditions") or []
+                ]
+        return found
 
     async def _report_orphans(self, namespace: str | None) -> None:
         """Report missing clusters in the status of their policies."""

@@ -50,6 +50,10 @@ class PolicyKeeper:
         self._due = 0.0
         self._is_outdated = False
         """Whether a policy changed since the last reconcile began to read them."""
+        self._default = ""
+        """The name in `spec.defaults.policyRef` when they were last read."""
+        self.problems: list[str] = []
+        """What is wrong with that reference, as sentences."""
 
     def forget(self) -> None:
         """Read the policies again in the next reconcile."""
@@ -58,9 +62,10 @@ class PolicyKeeper:
     async def keep(self, cluster: Cluster, admin: OperatorAdmin | None) -> None:
         """Update the nodes from the resources, and the status of the resources from the nodes. Does
         nothing if this was done a moment ago. Raises `KubeError`, `AdminError`."""
-        if self._clock() < self._due and not self._is_outdated:
+        default = ref.name if (ref := cluster.spec.defaults.policy_ref) else ""
+        if self._clock() < self._due and not self._is_outdated and default == self._default:
             return
-        self._due, self._is_outdated = 0.0, False
+        self._due, self._is_outdated, self._default, self.problems = 0.0, False, default, []
         policies = await self._policies()
         if admin is None:
             await self._report_silence(policies)
@@ -86,7 +91,17 @@ class PolicyKeeper:
             await self._delete(admin, name)
         if set(known) != set(wanted):
             await self._kube.apply(identity.policy_list(cluster, wanted))
-        follows = newest(await admin.node_policies()) if policies else []
+        follows = newest(await admin.node_policies()) if policies or default else []
+        # An app may have stored the policy through the API, without a resource.
+        if (
+            default
+            and default not in wanted
+            and not any(default in one.policies for one in follows)
+        ):
+            self.problems.append(
+                f"spec.defaults.policyRef names the policy {default}, which does not exist. Remove"
+                " this deprecated field, and set default: true in a ContextPolicy."
+            )
         is_settled = True
         for policy, response in responses:
             is_settled &= response is not None and await self._report(

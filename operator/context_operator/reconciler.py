@@ -178,7 +178,7 @@ class ClusterReconciler:
         rejection = ""
         if kept_nodes is not None:
             outcome = outcome.with_stall(*kept_nodes)
-        if stateful_set is not None:
+        if stateful_set is not None:  # Also while paused, or a drain could take the majority.
             errors += await self._applier.budget(cluster, observed)
         if kept is None or observed.is_restoring:
             await report_delay(self._kube, cluster, self._environment.now())
@@ -192,6 +192,7 @@ class ClusterReconciler:
             try:
                 errors += await self._applier.pull_secrets(cluster, inherited)
                 errors += await self._applier.everything(cluster, observed, stateful_set, image)
+                await self._reporter.report_missing_kinds(cluster, self._applier.missing_kinds)
                 rejection = await self._keep_volumes(cluster, stateful_set, claims, image)
                 await self._investigator.wake(cluster, observed, claims)
                 await self._rotate_secret(cluster, observed)
@@ -201,6 +202,7 @@ class ClusterReconciler:
                     await admin.raise_level(level)
                 # The policies of a backup come first.
                 await self._policies.keep(cluster, None if observed.is_restoring else admin)
+                errors += self._policies.problems
             except AdminError as problem:
                 logger.info(
                     "%s/%s: not done: %s",

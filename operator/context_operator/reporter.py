@@ -43,6 +43,7 @@ class Reporter:
         self._rejection: tuple[str, float] = ("", 0.0)
         """The reason of the current rejection and its time; infinite after the event."""
         self._services = service_health.Transitions()
+        self._missing_kinds: set[str] = set()
 
     async def report(
         self, cluster: Cluster, desired: Desired, observed: Observed, outcome: ReconcileOutcome
@@ -78,6 +79,16 @@ class Reporter:
             await self.event(cluster, *transition)
         if (event := upgrade.event(cluster.status, status)) is not None:
             await self.event(cluster, *event)
+
+    async def report_missing_kinds(self, cluster: Cluster, kinds: set[str]) -> None:
+        """Warn once about each kind of monitor that cannot be created."""
+        for kind in sorted(kinds - self._missing_kinds):
+            self._missing_kinds.add(kind)
+            sentence = (
+                f"spec.monitoring asks for a {kind}, but Kubernetes lacks its CRD. Install the"
+                " Prometheus operator."
+            )
+            await self.event(cluster, "Warning", "MonitorNotCreated", sentence)
 
     async def _report_unknown_settings(self, cluster: Cluster) -> None:
         """An event for each name in `spec.config` that is no setting. It stops nothing, because a

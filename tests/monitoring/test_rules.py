@@ -82,6 +82,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "GatewayNotHealthy": ({"gateway_upstream_up": 0}, ()),
     "GatewayRequestsFailing": ({'gateway_requests_total status="503"': "0+10x40"}, ()),
     "GatewayRecordingsFailing": ({f'{RECORDINGS}"failed"': "0+10x40"}, ()),
+    "ResourceStalled": ({'operator_condition type="Stalled",status="True"': 1}, ()),
     "OperatorDown": ({"operator_clusters": "1x9 stale"}, ()),
     **{
         f"{service.capitalize()}NotHealthy": ({f'service_healthy service="{service}"': 0}, ())

@@ -164,7 +164,7 @@ def test_a_gateway_is_deployed_reported_and_removed(
             assert operator.condition("GatewayHealthy")["status"] == "False"
         with running_gateway(None, model.url) as real:
             monkeypatch.setattr(names, "GATEWAY_PORT", urlsplit(real.url).port)
-            assert await reasons_with(2) == ["AllShardsHealthy", "UpstreamFailing"]
+            assert await reasons_with(2) == ["UpstreamFailing", "UpstreamFailing"]
             assert "spec.gateway.upstream" in operator.condition("GatewayHealthy")["message"]
         with running_gateway("http://127.0.0.1:1", model.url) as real:
             monkeypatch.setattr(names, "GATEWAY_PORT", urlsplit(real.url).port)

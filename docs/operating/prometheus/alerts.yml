@@ -296,6 +296,14 @@ groups:
     annotations:
       summary: 'No operator works: backups wait, and deleted keys stay valid.'
       runbook_url: http://127.0.0.1:4000/runbook#the-operator-is-down
+  - alert: ContextStoreResourceStalled
+    expr: group by (namespace, job, cluster_namespace, kind, name) (contextstore_operator_condition{type="Stalled",status="True",kind!="ContextBackup"})
+    for: 2m
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $labels.kind }} {{ $labels.name }} is stalled, and needs a person.'
+      runbook_url: http://127.0.0.1:4000/runbook#a-resource-is-stalled
   - alert: ContextStoreArchiveLate
     expr: max by (namespace, job) (contextstore_archive_late) == 1
     for: 1m

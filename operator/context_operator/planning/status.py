@@ -40,6 +40,10 @@ def build_status(
     pending = health.pending(cluster, desired, observed, outcome)
     pending = pending or gateway_status.lack(cluster, outcome.gateway)
     operation = _operation(cluster, outcome, pending, now)
+    services = [
+        *service_health.conditions(cluster, observed),
+        (service_health.GATEWAY, *gateway_status.condition(cluster, outcome.gateway)),
+    ]
     status: Object = {
         "observedGeneration": meta.generation,
         "replicas": len(observed.pods),
@@ -58,7 +62,7 @@ def build_status(
         "conditions": merged(
             cluster.status.get("conditions") or [],
             [
-                ("Ready", *_ready(desired, _worse(stall, fault), pending, operation)),
+                ("Ready", *_ready(desired, _worse(stall, fault), pending, operation, services)),
                 ("Available", *_available(cluster, observed, outcome)),
                 ("Progressing", *_progressing(outcome, operation)),
                 ("Degraded", fault is not None, *(fault or ("AsExpected", ""))),
@@ -66,8 +70,7 @@ def build_status(
                 (machine_status.KIND, *machine_status.condition(cluster, observed)),
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
-                *service_health.conditions(cluster, observed),
-                (service_health.GATEWAY, *gateway_status.condition(cluster, outcome.gateway)),
+                *services,
                 ("BackupHealthy", *_backup_healthy(outcome)),
                 ("StorageResized", *_storage_resized(outcome)),
                 (upgrade.KIND, *upgrade.condition(cluster, desired, observed, now)),
@@ -185,7 +188,11 @@ def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None
 
 
 def _ready(
-    desired: Desired, fault: Diagnosis | None, pending: Diagnosis | None, operation: Object | None
+    desired: Desired,
+    fault: Diagnosis | None,
+    pending: Diagnosis | None,
+    operation: Object | None,
+    services: list[Found],
 ) -> tuple[bool, str, str]:
     if fault is not None:
         return False, *fault
@@ -195,6 +202,10 @@ def _ready(
     sentence = f"{nodes}, every shard has a leader and all its replicas."
     if desired.factor == 1:
         sentence += " Each shard has one replica; with three nodes it has three."
+    # The cluster serves without these services, but `kubectl get` shows only this reason.
+    failing = {kind: reason for kind, is_healthy, reason, _ in services if is_healthy is False}
+    if failing:
+        return True, ",".join(failing.values()), f"{sentence} But see {', '.join(failing)}."
     return True, "AllShardsHealthy", sentence
 
 

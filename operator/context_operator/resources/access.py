@@ -1,5 +1,7 @@
 """Limits access to the pods: the disruption budget and the network policies."""
 
+from msgspec.structs import replace
+
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
@@ -96,6 +98,20 @@ def gateway_network_policy(cluster: Cluster, operator_namespace: str | None) -> 
             "ingress": [_client_rule(cluster, [], operator_namespace)],
         },
     }
+
+
+def closed_network_policies(cluster: Cluster, operator_namespace: str | None) -> list[Object]:
+    """The same NetworkPolicies without the user's clients and destinations."""
+    wished = cluster.spec.network_policy
+    # An empty list of clients would admit everybody.
+    own = {"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}
+    closed = replace(wished, clients=wished.clients and (own,), egress=wished.egress and ())
+    cluster = replace(cluster, spec=replace(cluster.spec, network_policy=closed))
+    return [
+        network_policy(cluster, operator_namespace),
+        gateway_network_policy(cluster, operator_namespace),
+        job_network_policy(cluster),
+    ]
 
 
 def _client_rule(cluster: Cluster, others: list[Object], operator_namespace: str | None) -> Object:

@@ -417,6 +417,18 @@ def _of_operator(target: Target | None) -> Iterator[Alert]:
         down = f"{nodes} and on () ({operator_down(target.operator_matchers)})"
     summary = "No operator works: backups wait, and deleted keys stay valid."
     yield Alert("OperatorDown", down, "5m", "critical", summary, "the-operator-is-down")
+    # A failed backup stays stalled for ever, and has alerts of its own.
+    matchers = 'type="Stalled",status="True",kind!="ContextBackup"'
+    matchers += f",{target.operator_matchers}" if target else ""
+    yield Alert(
+        "ResourceStalled",
+        f"group by ({CLUSTER}, cluster_namespace, kind, name)"
+        f" (contextstore_operator_condition{{{matchers}}})",
+        "2m",
+        "warning",
+        "{{ $labels.kind }} {{ $labels.name }} is stalled, and needs a person.",
+        "a-resource-is-stalled",
+    )
 
 
 def _of_copies(target: Target | None) -> Iterator[Alert]:

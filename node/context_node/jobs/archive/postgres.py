@@ -174,7 +174,8 @@ class Postgres:
             raise ArchiveError(
                 "foreign",
                 f"schema {schema} holds the archive of cluster {owner}, not of {cluster_id}; set"
-                " another archive_schema",
+                " another archive_schema. To get that cluster's chats, then run"
+                " `contextstore archive restore` (docs/operating/archive.md#restore)",
             )
 
     async def write(
