@@ -17,14 +17,15 @@ import { ANSWER, newChat, QUESTION } from "./support.mjs";
  * @param {any} chat
  * @param {any} [model]
  */
-async function openTab(context, chat, model) {
+async function openTab(context, chat, model, status = 200) {
   /** @type {typeof globalThis.fetch} */
-  async function fetch(url, init) {
+  const fetch = async (url, init) => {
     const request = new Request(`http://page${url}`, init);
+    if (request.method === "GET" && status !== 200) return new Response(null, { status });
     if (request.method === "GET") return follow(chat, request, { limit: 4 });
     if (request.method === "DELETE") return stop(chat);
     return respond(chat, await request.json(), (window) => streamText({ model, ...window }));
-  }
+  };
   const transport = new DefaultChatTransport({ fetch });
   const tab = render(() => useLiveChat(useChat({ transport }), "/live", { fetch }));
   context.after(tab.close);
@@ -41,6 +42,8 @@ test("a second tab sees an answer grow, and stops it for both", async (context) 
   const tabs = [await openTab(context, chat, model), await openTab(context, chat)];
   tabs[0].current.sendMessage({ text: "Count." });
   for (const tab of tabs) await tab.shows(["Count.", "One two"], "streaming");
+  await (await openTab(context, chat, undefined, 403)).current.stop(); // It shows no answer.
+  assert.ok((await chat.page()).messages[1].metadata.unfinished);
   await tabs[1].current.stop();
   for (const tab of tabs) await tab.shows(["Count.", "One two"]);
 });
@@ -50,8 +53,10 @@ test("edits, ratings, erasures and a delete reach every tab", async (context) =>
   const tabs = [await openTab(context, chat, model), await openTab(context, chat, model)];
   await tabs[0].current.sendMessage({ text: "Oslo?" });
   await tabs[1].shows(["Oslo?", "Cold."]);
-  await tabs[1].current.sendMessage({ text: "Rome?", messageId: tabs[1].current.messages[0].id });
+  const [{ id: messageId }] = tabs[1].current.messages;
+  await tabs[1].current.sendMessage({ text: "Rome?", messageId });
   for (const tab of tabs) await tab.shows(["Rome?", "Warm."]);
+  assert.equal(tabs[0].current.messages[0].id, messageId);
   await chat.patchMessageMetadata(4, { rating: "up" });
   await until(() =>
     tabs.every((/** @type {any} */ tab) => tab.current.messages[1].metadata?.rating),
@@ -75,6 +80,15 @@ test("older messages are loaded on demand", async (context) => {
 test("who follows a chat before it has an owner gets none of its messages", async () => {
   const chat = newChat();
   const response = await follow(chat, new Request("http://page/live?cursor=0"));
+  await chat.append(QUESTION);
+  assert.doesNotMatch(await response.text(), /order/);
+});
+
+test("a stream ends after a minute, so that the app checks its reader again", async (context) => {
+  const chat = newChat();
+  await chat.append(ANSWER);
+  const response = await follow(chat, new Request("http://page/live?cursor=0"));
+  context.mock.timers.enable({ apis: ["Date"], now: Date.now() + 61_000 });
   await chat.append(QUESTION);
   assert.doesNotMatch(await response.text(), /order/);
 });

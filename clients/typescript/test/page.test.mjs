@@ -160,6 +160,7 @@ test("the guide for moving an app", async () => {
   const body = JSON.stringify({ id, message: { id: "q", role: "user", parts } });
   const post = () => app.POST(new Request("http://page", { method: "POST", body }));
   const get = (/** @type {string} */ id) => app.GET(new Request("http://page"), { params: { id } });
+  assert.equal((await get(id)).status, 403);
   assert.match(await (await post()).text(), /way/);
 
   const chat = store.context(id);

@@ -34,6 +34,7 @@ const PATTERNS = {
   "a denial": { steps: [call("refund"), DONE], approved: false, posts: 2 },
   "data parts": { steps: [call("draft"), DONE] },
   "the app's own stream": { steps: [call("draft"), DONE], hasOwnStream: true },
+  "the app's own merge": { steps: [call("draft"), DONE], merges: true },
   "metadata, reasoning and sources": {
     steps: [
       [
@@ -53,7 +54,7 @@ const PATTERNS = {
 };
 
 /** The same app with its two routes: by the SDK's guide, and with a store. */
-function createApp({ steps, stepsMax = 5, hasOwnStream, options }, onTool = () => {}) {
+function createApp({ steps, stepsMax = 5, hasOwnStream, merges, options }, onTool = () => {}) {
   const model = new MockLanguageModelV4({
     async doStream() {
       const parts = steps[model.doStreamCalls.length - 1];
@@ -110,6 +111,7 @@ function createApp({ steps, stepsMax = 5, hasOwnStream, options }, onTool = () =
     stored(body, more) {
       if (!body) return resume(chat);
       if (hasOwnStream) return respond(chat, body, (input) => ownStream(input));
+      if (merges) return respond(chat, body, (input, writer) => writer.merge(ownStream(input)));
       return respond(chat, body, ask, { tools, ...options, ...more });
     },
   };

@@ -52,6 +52,7 @@ import { AnswerWriter, type Begun } from "./writer.js";
 
 export { type ChatPage, follow, type FollowRouteOptions, loadPage } from "./follow.js";
 export { load, loadInfo, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
+export { openChat } from "./owners.js";
 export { resume } from "./resume.js";
 export { type WindowHooks, withWindow } from "./steps.js";
 
@@ -133,14 +134,15 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  * @param chat - The context of the chat. Check yourself who may use it.
  * @param request - The JSON body that `useChat` has sent.
  * @param ask - Calls the model: `(window) => streamText({ model, ...window })`. Its second
- *   argument writes data parts. It may also return the result of `createUIMessageStream`.
+ *   argument writes data parts. It may also return the result of `createUIMessageStream`, or merge
+ *   the model's stream into the writer and return nothing.
  * @returns The stream of UI messages that `useChat` reads.
  * @throws `TypeError` if the request has no message.
  */
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,
   request: ChatRequest,
-  ask: (input: ModelInput<TOOLS>, writer: Writer) => Asked | Promise<Asked>,
+  ask: (input: ModelInput<TOOLS>, writer: Writer) => Asked | void | Promise<Asked | void>,
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
@@ -172,8 +174,20 @@ export async function respond<TOOLS extends ToolSet = {}>(
       abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),
     };
-    parts.merge(toChunks(await ask(input, parts), writer, answer, { ...options, tools }));
-    close();
+    // A callback that has merged a stream may go on, for example to wait for a title.
+    await new Promise<void>((started, failed) => {
+      let hasMerged = false;
+      const merge: Writer["merge"] = (stream) => (
+        (hasMerged = true),
+        parts.merge(stream),
+        started()
+      );
+      const asking = Promise.resolve(ask(input, { ...parts, merge })).then((asked) => {
+        if (asked || !hasMerged) merge(toChunks(asked, writer, answer, { ...options, tools }));
+      });
+      asking.catch(failed);
+      close(asking);
+    });
   } catch (error) {
     await writer.finish("failed").catch(unlessEnded); // So the next try need not wait for this one.
     throw error;
@@ -192,7 +206,7 @@ type Asked =
 /** A stream that ends after `close`, once all streams that were merged into it have ended. */
 function openStream(onError?: AnswerOptions["onError"]) {
   let writer!: Writer;
-  let close!: () => void;
+  let close!: (after?: Promise<void>) => void;
   const chunks = createUIMessageStream({
     execute: (given) => new Promise<void>((done) => ([writer, close] = [given.writer, done])),
     onError,
@@ -201,7 +215,7 @@ function openStream(onError?: AnswerOptions["onError"]) {
 }
 
 function toChunks(
-  asked: Asked,
+  asked: Asked | void,
   writer: AnswerWriter,
   answer: UIMessage,
   options: AnswerOptions & { tools?: ToolSet },
@@ -212,7 +226,7 @@ function toChunks(
       throw new TypeError(`Give ${unused} to your own stream of UI messages, not to respond.`);
     return asked;
   }
-  const stream = asked?.stream;
+  const stream = asked && asked.stream;
   if (!stream)
     throw new TypeError("Return the result of streamText or of createUIMessageStream to respond.");
   return toUIMessageStream({

@@ -17,6 +17,9 @@ export type FollowRouteOptions = LoadOptions & {
   limit?: number;
 };
 
+/** A stream ends after this time, so that the app checks again whether its user may still read. */
+const STREAM_MS = 60_000;
+
 const EVENT_HEADERS = {
   "Content-Type": "text/event-stream",
   "Cache-Control": "no-store, no-transform", // Next.js would compress, and so delay, the events.
@@ -85,10 +88,17 @@ async function relay(
     { headers: { ...exchange.headers, Accept: "text/event-stream" }, signal, cache: "no-store" },
   );
   if (!ok) return new Response(body, { status });
-  const events = body!.pipeThrough(
-    info?.status === "active" ? new TransformStream() : untilFirstEvent(),
-  );
+  const events = body!.pipeThrough(info?.status === "active" ? forSomeTime() : untilFirstEvent());
   return new Response(events, { headers: EVENT_HEADERS });
+}
+
+/** It ends at the next event or heartbeat, which the page then gets on its new connection. */
+function forSomeTime(): TransformStream<Uint8Array, Uint8Array> {
+  const endsAt = Date.now() + STREAM_MS;
+  return new TransformStream({
+    transform: (bytes, controller) =>
+      Date.now() < endsAt ? controller.enqueue(bytes) : controller.terminate(),
+  });
 }
 
 /**

@@ -31,7 +31,8 @@ export interface ChatHelpers {
  *
  * @param url - Your route. `GET` calls `follow`, and `DELETE` calls `stop`.
  * @returns The result of `useChat`. Its `status` is also `streaming` for another tab's answer, and
- *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder` and `isOffline` are new.
+ *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder`, `isLoading` and
+ *   `isOffline` are new.
  */
 export function useLiveChat<Chat extends ChatHelpers>(
   chat: Chat,
@@ -45,23 +46,27 @@ export function useLiveChat<Chat extends ChatHelpers>(
     if (isCurrent) chat.setMessages((shown) => merged(live, shown, chat.status === "error"));
   }, [live.messages, isCurrent]);
 
-  const latest = useRef({ status: chat.status, options, wantsStop: false });
-  Object.assign(latest.current, { status: chat.status, options });
+  const isWritten = isCurrent && live.messages.some((each) => markOf(each, UNFINISHED));
+  const status: ChatStatus = isWritten ? "streaming" : chat.status;
+  const latest = useRef({ status, options, wantsStop: false });
+  Object.assign(latest.current, { status, options });
   // Aborting the request would leave the page with less text than the store. The stream ends itself.
   const stop = useCallback(async () => {
+    // Apps also call it when they open another chat, whose answer must go on.
+    if (!["submitted", "streaming"].includes(latest.current.status)) return;
     latest.current.wantsStop = latest.current.status === "submitted"; // It may not have begun yet.
     const { ok, status } = await (latest.current.options.fetch ?? fetch)(url, { method: "DELETE" });
-    if (!ok) throw new Error(`The answer was not stopped: DELETE ${url} has the status ${status}.`);
+    if (!ok && !latest.current.wantsStop)
+      throw new Error(`The answer was not stopped: DELETE ${url} has the status ${status}.`);
   }, [url]);
   useEffect(() => {
     if (latest.current.wantsStop && chat.status === "streaming") stop().catch(console.error);
     if (!isAsking) latest.current.wantsStop = false;
   }, [chat.status]);
 
-  const isWritten = isCurrent && live.messages.some((each) => markOf(each, UNFINISHED));
-  const status: ChatStatus = isWritten ? "streaming" : chat.status;
   const { previous, loadOlder, isOffline } = live;
-  return { ...chat, status, stop, hasOlder: previous !== null, loadOlder, isOffline };
+  const isLoading = !live.isCurrent && !isAsking && !live.messages.length;
+  return { ...chat, status, stop, hasOlder: previous !== null, loadOlder, isOffline, isLoading };
 }
 
 /** The stored messages, with what the page has added and not sent yet. */
@@ -85,7 +90,8 @@ const converted = new WeakMap<Message, UIMessage>();
 
 function toUIMessage({ siblings }: ChatPage, message: Message): UIMessage {
   if (!converted.has(message)) {
-    const { seq, id = `seq-${seq}`, role, parts, metadata, inserted_at, hidden } = message;
+    const { seq, role, parts, metadata, inserted_at, hidden } = message;
+    const id = message.id?.replace(/~edit~\d+$/, "") ?? `seq-${seq}`; // An app may insist on its own ids.
     const stored = storedField(
       { siblings, times: { [seq]: inserted_at }, hidden: hidden ? [seq] : [] },
       seq,

@@ -33,7 +33,7 @@ const CONNECT_MS = 10_000;
  *
  *     const { messages, previous, loadOlder } = useMessages(`/api/chat/${id}/live`);
  *
- * @param url - Your route, whose `GET` calls `follow`.
+ * @param url - Your route, whose `GET` calls `follow`. After the status 403, the chat is empty.
  * @returns The fields of a page, and `isOffline`. `isCurrent` is false until the route has
  *   responded. `loadOlder` adds earlier messages, if `previous` is not null.
  */
@@ -65,6 +65,7 @@ export function useMessages(url: string, options: MessagesOptions = {}) {
 
   async function read(before = 0, signal?: AbortSignal): Promise<Page> {
     const response = await send(`format=${format}&before=${before}`, { signal });
+    if (response.status === 403) return EMPTY; // It has not begun, is deleted, or is not this user's.
     if (!response.ok) throw new Error(`GET ${url} has the status ${response.status}.`);
     return response.json();
   }
@@ -105,7 +106,7 @@ export function useMessages(url: string, options: MessagesOptions = {}) {
     const closed = new AbortController();
     const { signal } = closed;
     (async () => {
-      while (!signal.aborted) {
+      for (let refusals = 0; !signal.aborted;) {
         const beganAt = performance.now();
         try {
           const page = await read(0, signal);
@@ -113,13 +114,14 @@ export function useMessages(url: string, options: MessagesOptions = {}) {
           update((old) => joined(old, page), true);
           setOffline(false);
           if (page.isDeleted) return;
-          await followPage(page, signal);
+          refusals = page === EMPTY ? refusals + 1 : 0;
+          await (refusals ? sleep(RETRY_MS * Math.min(refusals, 10)) : followPage(page, signal));
         } catch {
           // Hosts end long responses. That is no outage, unless the next request fails too.
           const hasLasted = performance.now() - beganAt > CONNECT_MS;
           if (signal.aborted || hasLasted) continue;
           setOffline(true);
-          await new Promise((done) => setTimeout(done, RETRY_MS));
+          await sleep(RETRY_MS);
         }
       }
     })();
@@ -135,6 +137,8 @@ export function useMessages(url: string, options: MessagesOptions = {}) {
 
   return { ...state.page, isCurrent: state.isCurrent, isOffline, loadOlder };
 }
+
+const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 
 function onVisibility(notify: () => void): () => void {
   document.addEventListener("visibilitychange", notify);

@@ -1,0 +1,31 @@
+/** Checks who may use a chat. The store does not know an app's users, so its metadata names them. */
+
+import type { Context } from "../context.js";
+import type { Settings } from "../settings.js";
+import type { Store } from "../store.js";
+import { loadInfo } from "./history.js";
+
+/**
+ * Return a chat if this user may use it. Its owner is the `user` in its metadata, and everybody may
+ * read it if that has `visibility: "public"`.
+ *
+ * @param user - Undefined for a visitor who is not signed in.
+ * @param access - `create` is like `write`, but also begins a missing chat, which the user then owns.
+ * @param settings - Those of `Store.context`.
+ * @returns Undefined if the chat is missing, deleted or somebody else's.
+ * @throws `Unavailable` if the store does not respond within five seconds.
+ */
+export async function openChat(
+  store: Store,
+  id: string,
+  user: string | undefined,
+  access: "read" | "write" | "create",
+  settings: Settings = {},
+): Promise<Context | undefined> {
+  // This metadata only fills missing fields, so of two users who begin one id, the first owns it.
+  const chat = store.context(id, { ...settings, metadata: { ...settings.metadata, user } });
+  const info = (await loadInfo(chat)) ?? (user && access === "create" && (await chat.update()));
+  if (!info || info.status !== "active") return undefined;
+  const isShared = access === "read" && info.metadata.visibility === "public";
+  return isShared || (user && info.metadata.user === user) ? chat : undefined;
+}
