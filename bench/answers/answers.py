@@ -120,7 +120,7 @@ def main() -> None:
     chats = Chats(options.data or tau_bench(), options.words, options.pieces)
     ours = Build(sys.executable, CLIENT)
     if options.capacity is not None:
-        return find_capacity(ours, chats, options.capacity or [100, 200, 300, 400], options.modes)
+        return find_capacity(ours, chats, options.capacity or [50, 100, 200, 300], options.modes)
     if missing := build_client():
         raise SystemExit(missing)
     old = Build(python_of(PREVIOUS), typescript_of(PREVIOUS))
