@@ -260,6 +260,16 @@ class Chats:
         budget, policy = self._random.choice((500, 800, 2_000)), self._random.choice(self.policies)
         await self._ask("PUT", "", {"token_budget": budget, "policy": policy})
 
+    async def follow_policy(self) -> None:
+        """Give up the chat's own budget for that of a named policy, which then changes."""
+        for number, budget in enumerate(self._random.sample((500, 800, 2_000), 2)):
+            policy = {"strategy": "auto", "token_budget": budget}
+            assert (await self.api.call("PUT", "/v1/policies/live", policy)).status == 200
+            if number == 0:
+                await self._ask("PUT", "", {"policy": {"ref": "live"}, "follow_policy": True})
+            await self.talk()
+            assert (await self._window())["token_budget"] == budget
+
     async def step_as_worker(self) -> None:
         await self._work(self.store, self._random.choice(WORKERS))
 
@@ -479,6 +489,7 @@ OPERATIONS: dict[Operation, int] = {
     Chats.rebuild: 2,
     Chats.change_model: 4,
     Chats.change_policy: 2,
+    Chats.follow_policy: 2,
     Chats.step_as_worker: 5,
     Chats.step_as_two_workers: 2,
     Chats.pin: 2,

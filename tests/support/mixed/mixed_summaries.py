@@ -52,7 +52,7 @@ class SummarizedChats(Chats):
 
     async def run_compactors(self) -> None:
         """Another operation comes between the request for a summary and its response."""
-        if "ref" not in (await self._ask("GET", ""))["policy"]:
+        if {"ref": (await self._ask("GET", ""))["policy"].get("ref")} not in NAMED:
             await self._ask("PUT", "", {"policy": self._random.choice(NAMED)})
         for _ in range(3):
             await self.talk()
