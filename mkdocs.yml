@@ -63,6 +63,7 @@ nav:
       - Embeddings: operating/embeddings.md
       - Backups: operating/backups.md
       - Archive: operating/archive.md
+      - Analytics with SQL: operating/analytics.md
       - Monitoring: operating/monitoring.md
       - Troubleshooting: operating/troubleshooting.md
   - Without a server:

@@ -11,6 +11,9 @@ bench-step: setup ## Compare an agent's step with a table in Postgres (20 min; 1
 bench-answers: setup ## Compare the CPU time of streamed answers with 0.2, and with Postgres and Redis (12 min; 3 min with ARGS="--nodes 1 --ways python"), or raise their number until a node is full (ARGS=--capacity; 5 min)
 	$(WITH) postgres,node,redis $(BIN)/python bench/answers/answers.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
+bench-sql: setup ## Time the manual's queries on an archive of a million messages (3 min; ARGS="--messages 100000")
+	PYTHONPATH=tests $(WITH) postgres $(BIN)/python bench/report/analytics.py $(ARGS)
+
 bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 4 min; 2 min with ARGS=--quick; medians with ARGS="--turns 6")
 	$(BIN)/python bench/cluster/overload.py $(ARGS)
 

@@ -8,6 +8,7 @@ import asyncpg
 import pytest
 
 from support.archive.postgres import PostgresServer, postgres_server
+from support.machine.coroutines import pytest_pyfunc_call  # noqa: F401
 
 _numbers = itertools.count(1)
 

@@ -1,22 +1,18 @@
 """Patched metadata reaches the archive, also that of trimmed messages, and goes with a purge."""
 
-import re
 from pathlib import Path
 
 from context_node.state.api.requests import Append, PatchMetadata
 from support.api.service_calls import history, message
 from support.archive.archive_rows import query
 from support.archive.archived_nodes import archived_node
+from support.archive.view_checks import question
 from support.nodes.in_process import run
 
-PAGE = Path(__file__).parents[2] / "docs/operating/archive.md"
 ROWS = "SELECT seq, metadata->>'rating' FROM contextstore.patched_metadata ORDER BY seq"
 
 
 def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> None:
-    statements = re.findall(r"```sql\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
-    (documented,) = [each for each in statements if "patched_metadata" in each]
-
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=2) as node:
 
@@ -34,7 +30,7 @@ def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> No
                 await rate(seq, rating)
 
             assert (await history(node.service, "talk"))[2]["metadata"] == {"rating": "down"}
-            ((context_id, seq, text),) = await query(dsn, documented)
+            ((context_id, seq, text),) = await query(dsn, question("rated down"))
             assert (context_id, seq, text[:8]) == ("talk", 3, "Answer 3")
 
             # As after the restore of an older backup of Postgres.

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from context_node.jobs.archive import schema
+from context_node.jobs.archive import schema, views
 from support.api.cluster_calls import call
 from support.archive.archive_calls import query, wait_for_tables
 from support.archive.postgres import PostgresServer
@@ -205,7 +205,7 @@ def copy_of_archive(source: str, target: str) -> None:
         "erasures",
     ]
     query(target, "CREATE SCHEMA contextstore")
-    for statement in (schema.MAKE_META, *schema.MIGRATIONS):
+    for statement in (schema.MAKE_META, *schema.MIGRATIONS, *views.STEPS):
         for each in statement.format(schema="contextstore").split(";\n"):
             if each.strip():
                 query(target, each)

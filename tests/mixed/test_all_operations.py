@@ -20,6 +20,7 @@ from contextstore import AsyncStore
 from support.api.http_api import Api, Response
 from support.archive.archived_nodes import archived_node
 from support.archive.postgres import postgres_server
+from support.archive.view_checks import assert_views_agree
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.compactors.endpoints import endpoint, silence
@@ -181,6 +182,10 @@ def test_w1_w2_w8_h8_hold_when_old_messages_come_from_the_archive(
             await node.archived()
             assert node.trimmed_seq("chat")
             await take_steps(chats, Random(seed), STEPS)
+            await node.archived()
+            for name in chats.ids:
+                metadata = (await chats.api.get(f"/v1/contexts/{name}")).json["metadata"]
+                await assert_views_agree(chats.api, dsn, name, metadata.get("forked_at_seq", 0))
 
     with postgres_server() as server:
         run(check(server.dsn))

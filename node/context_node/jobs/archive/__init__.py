@@ -6,6 +6,6 @@
 
 `archiver` decides when each shard is copied, and `copier` copies one batch. `cold` reads trimmed
 messages for clients; `reader` reads a whole archive for `contextstore archive restore` and
-`archive verify`. `postgres` runs the queries of `schema`. Every failure of Postgres is an
-`ArchiveError`, whose `cause` is one word.
+`archive verify`. `postgres` runs the queries of `schema`, and creates the `views` for analysts.
+Every failure of Postgres is an `ArchiveError`, whose `cause` is one word.
 """

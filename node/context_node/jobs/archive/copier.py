@@ -10,6 +10,7 @@ are written before the batch and erased after it, so every archived message has 
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 
@@ -26,6 +27,7 @@ from context_node.state.api.errors import ApiError, Unprocessable, accepted
 from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.state.shard.context import Context, archived_upto
 from context_node.state.shard.file_state import split_chunks
+from context_node.storage.databases import ledger
 from context_node.storage.databases.audit import NEWEST, oldest_first, read_events
 from context_node.storage.errors import StorageError
 
@@ -94,6 +96,10 @@ class LedShard:
     """Time of the last check that found such messages missing (Unix milliseconds)."""
     last_erasure: int | None = None
     """The number of the newest record of an erasure in the archive; None until it was asked."""
+    ledger_days: set[int] | None = None
+    """The days whose token sums are still to be copied; None before the first turn."""
+    may_lack_lineage: bool = True
+    """Whether the archive may have contexts of this shard that a node of 0.2 wrote last."""
 
     @property
     def reported_backlog(self) -> Backlog:
@@ -155,6 +161,11 @@ class Copier:
             recorded = await self._copy_erasures(replica, led)
             copied = await self._copy(replica, led)
             has_erased = await self._erase(replica, led)
+            billed = await self._copy_ledger(replica, led)
+            if led.may_lack_lineage:
+                led.may_lack_lineage = await self._archive.backfill_lineage(
+                    replica.shard, self._limits.messages, self._limits.bytes
+                )
         except Fenced as error:
             # The new leader copies the shard. If it is this node, its term will soon be newer.
             if self._note_fenced(replica, led) < FENCED_MAX:
@@ -174,8 +185,8 @@ class Copier:
             )
             return TurnResult()
         return TurnResult(
-            recorded.has_written or copied.has_written or has_erased,
-            recorded.has_more or copied.has_more,
+            recorded.has_written or copied.has_written or billed.has_written or has_erased,
+            recorded.has_more or copied.has_more or billed.has_more or led.may_lack_lineage,
         )
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
@@ -305,6 +316,20 @@ class Copier:
             await self._archive.write_erasures(replica.shard, led.term, events)
             led.last_erasure = events[-1].number
         return TurnResult(bool(events), len(events) == self._limits.messages)
+
+    async def _copy_ledger(self, replica: Replica, led: LedShard) -> TurnResult:
+        """Copy the token sums of the days on which they have changed, the newest day first."""
+        store = replica.store
+        if led.ledger_days is None:  # A new leader does not know what its predecessor copied.
+            led.ledger_days = {day for (day,) in store.query(ledger.DAYS)}
+        led.ledger_days |= store.take_charged_days()
+        days, rows = sorted(led.ledger_days), list[Any]()
+        while days and len(rows) < self._limits.messages:
+            rows += store.query(ledger.ROWS_OF_DAY, (days.pop(),))
+        if rows:
+            await self._archive.write_ledger(replica.shard, led.term, rows)
+        led.ledger_days = set(days)
+        return TurnResult(has_written=bool(rows), has_more=bool(days))
 
     async def _copy_policies(self, system: Replica, led: LedShard) -> TurnResult:
         """Copy all named policies if one has changed: there are few."""

@@ -16,6 +16,7 @@ import msgspec
 
 from context_node import __version__
 from context_node.jobs.archive import schema as sql
+from context_node.jobs.archive import views
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import (
     ArchiveError,
@@ -27,6 +28,7 @@ from context_node.jobs.archive.errors import (
 from context_node.jobs.archive.rows import (
     ArchivedContext,
     ArchivedMessage,
+    archived_lineage,
     context_columns,
     erased_row,
     held_columns,
@@ -166,6 +168,9 @@ class Postgres:
                 ("archive_id", archive_id),
             ]
             await connection.executemany(self._sql(sql.PUT_META), meta)
+        if steps := views.STEPS[int(held.get("view_steps", 0)) :]:
+            await connection.execute(self._sql("".join(steps)))
+            await connection.execute(self._sql(sql.PUT_META), "view_steps", str(len(views.STEPS)))
         return archive_id
 
     @staticmethod
@@ -291,6 +296,32 @@ class Postgres:
         async with self._fenced(shard, term) as (connection, _):
             rows = [(name, number, with_digest(data, name)) for name, number, data in policies]
             await connection.executemany(self._sql(sql.PUT_POLICY), rows)
+
+    async def write_ledger(self, shard: int, term: int, rows: Sequence[Sequence[Any]]) -> None:
+        """Copy a shard's daily token sums, as `ledger.ROWS_OF_DAY` returns them. Raises `Fenced`,
+        `ArchiveError`."""
+        # Clients name the model, and Postgres cannot store U+0000.
+        storable = [
+            (shard, day, tenant, key_id, model.replace("\0", "\ufffd"), *rest)
+            for day, tenant, key_id, model, *rest in rows
+        ]
+        async with self._fenced(shard, term) as (connection, _):
+            await connection.executemany(self._sql(sql.PUT_LEDGER), storable)
+
+    async def backfill_lineage(self, shard: int, rows_max: int, bytes_max: int) -> bool:
+        """Add the lineage to some of the contexts that 0.2 archived without it. Returns whether
+        there were any. Raises `ArchiveError`."""
+        # This needs no fence, because it derives columns from the same revision of their own row.
+        async with self._statement() as connection:
+            statement = self._sql(sql.WITHOUT_LINEAGE)
+            found = await connection.fetch(statement, shard, rows_max, bytes_max)
+            rows = [
+                (name, incarnation, revision, *archived_lineage(name, incarnation, data))
+                for name, incarnation, revision, data in found
+            ]
+            if rows:
+                await connection.executemany(self._sql(sql.PUT_LINEAGE), rows)
+        return bool(rows)
 
     async def last_erasure(self, shard: int) -> int:
         """The number of the shard's newest record of an erasure; 0 without one. Raises

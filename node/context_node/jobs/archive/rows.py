@@ -10,13 +10,20 @@ import re
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.commands import StoredMessage
-from context_node.state.shard.context import Context, CopiedMessage, IdRow, exported_record
+from context_node.state.shard.context import (
+    Context,
+    ContextMeta,
+    CopiedMessage,
+    IdRow,
+    exported_record,
+    read_meta,
+)
 from context_node.state.shard.erasures import ERASED_DIGEST, Erasure, redacted
 from context_node.state.shard.preamble_changes import encode_preamble
 
@@ -59,6 +66,16 @@ class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
     node_data: bytes
 
 
+class Lineage(NamedTuple):
+    """Tells the SQL views which messages of a context are on its active branch, and which are
+    copies that a fork got from its source."""
+
+    active_bounds: str | None = None
+    """A Postgres array of the seqs at which the active branch begins and ends, by turns. For
+    messages 1, 2 and 5 it is `{1,3,5,6}`. None if the branch is unknown."""
+    copied_seq: int = 0
+
+
 class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     """A context as of `revision`. After this batch the archive has its messages up to `seq`; before
     it had those up to `held`. `metadata` is JSON, `record` the context's stored record."""
@@ -83,6 +100,7 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     """Those that the archive may lack."""
     last_message_at_ms: int | None = None
     preview: str = ""
+    lineage: Lineage = Lineage()
 
 
 column_values = msgspec.json.Decoder(ColumnValues).decode
@@ -189,7 +207,19 @@ def context_row(
         erasures=tuple(each for each in meta.history.erasures if each.revision > held_revision),
         last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
         preview=meta.history.preview.text,
+        lineage=_lineage(meta),
     )
+
+
+def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
+    """Read the lineage from an archived context. That of a damaged row is unknown."""
+    record = verified(node_data, context_id, incarnation)
+    return Lineage() if record is None else _lineage(read_meta(record))
+
+
+def _lineage(meta: ContextMeta) -> Lineage:
+    bounds = ",".join(f"{first},{last + 1}" for first, last in meta.branch.ranges)
+    return Lineage("{" + bounds + "}", meta.history.copied_seq)
 
 
 def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...]:
@@ -289,12 +319,13 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """For each context, a JSON array of the columns `last_message_at` and `preview`."""
+    """For each context, a JSON array of `last_message_at`, `preview` and its `Lineage`."""
     return [
         msgspec.json.encode(
             (
                 one.last_message_at_ms and _EPOCH + timedelta(milliseconds=one.last_message_at_ms),
                 one.preview or None,
+                *one.lineage,
             )
         ).decode()
         for one in contexts

@@ -197,12 +197,14 @@ DIFFERING: Final = """
 _INSERT_CONTEXTS: Final = """
     INSERT INTO {schema}.contexts AS held (
         context_id, incarnation, archived_seq, revision, status, metadata, created_at, updated_at,
-        node_data, node_preamble, shard, last_message_at, preview
+        node_data, node_preamble, shard, last_message_at, preview,
+        active_bounds, copied_seq, lineage_revision
     )
     SELECT
         context_id, incarnation, archived_seq, revision, status,
         CASE WHEN fits_jsonb THEN metadata::jsonb END, created_at, updated_at, node_data,
-        node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1
+        node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1,
+        (listed->>2)::bigint[], (listed->>3)::bigint, revision
     FROM unnest(
         $1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::text[], $6::text[], $7::bool[],
         $8::timestamptz[], $9::timestamptz[], $10::bytea[], $12::bytea[], $LISTED::jsonb[]
@@ -222,6 +224,9 @@ _OR_UPDATE_CONTEXTS: Final = """
         updated_at = excluded.updated_at,
         last_message_at = excluded.last_message_at,
         preview = excluded.preview,
+        active_bounds = excluded.active_bounds,
+        copied_seq = excluded.copied_seq,
+        lineage_revision = excluded.lineage_revision,
         archived_at = now(),
         node_data = excluded.node_data,
         node_preamble = coalesce(excluded.node_preamble, held.node_preamble)
@@ -285,6 +290,34 @@ writes nothing if `behind` lists contexts.
 `allowed` reads from `raised`, so the fence's row is locked before any row is added. A client
 that gives up does not know whether the server still runs the statement. It must raise the fence
 before its next write: the statement then comes too late, even if that write erases its rows.
+"""
+
+WITHOUT_LINEAGE: Final = """
+    SELECT context_id, incarnation, revision, node_data
+    FROM (
+        SELECT *, sum(octet_length(node_data)) OVER (ORDER BY context_id, incarnation) AS bytes
+        FROM (
+            SELECT * FROM {schema}.contexts
+            WHERE shard = $1 AND lineage_revision IS DISTINCT FROM revision
+            ORDER BY context_id LIMIT $2
+        ) AS outdated
+    ) AS found
+    WHERE bytes - octet_length(node_data) < $3
+"""
+"""The contexts of a shard that a node of 0.2 wrote last, up to a number and a size in bytes."""
+PUT_LINEAGE: Final = """
+    UPDATE {schema}.contexts
+    SET lineage_revision = $3, active_bounds = $4::text::bigint[], copied_seq = $5
+    WHERE context_id = $1 AND incarnation = $2 AND revision = $3
+"""
+
+PUT_LEDGER: Final = """
+    INSERT INTO {schema}.ledger AS held
+    VALUES ($1, date 'epoch' + $2::integer, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)
+    ON CONFLICT (day, shard, tenant, key_id, model, purpose) DO UPDATE SET
+        (calls, input_tokens, output_tokens) = ($7, $8, $9),
+        (cache_read_tokens, cache_write_tokens, reasoning_tokens) = ($10, $11, $12)
+    WHERE held IS DISTINCT FROM excluded
 """
 
 PUT_PATCHED: Final = """

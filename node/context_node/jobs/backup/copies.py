@@ -108,6 +108,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     history = new.history
     history.prompt_seq = min(history.prompt_seq, head)
     history.recounted_seq = min(history.recounted_seq, last_seq)
+    history.copied_seq = min(history.copied_seq, last_seq)
     history.grown_seq = min(history.grown_seq, last_seq)
     history.overlapped_seq = min(history.overlapped_seq, last_seq)
     history.questions = tuple(each for each in history.questions if each[0] <= last_seq)

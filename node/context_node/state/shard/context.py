@@ -161,6 +161,9 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     derived: DerivedMessages | None = None
     began_at_ms: int = 0
     """The time of the first message, if that is older than the context, as after an import."""
+    copied_seq: int = 0
+    """In a fork, the last message that was copied from its source. The metadata has this number
+    too, but clients may replace the metadata."""
 
 
 EARLIER_EXTRAS_MAX = 3

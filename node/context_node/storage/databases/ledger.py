@@ -22,6 +22,10 @@ SCHEMA: Final = f"""CREATE TABLE usage(
     purpose TEXT NOT NULL, {", ".join(f"{name} INTEGER NOT NULL" for name in _COUNTS)},
     PRIMARY KEY({_KEY})) WITHOUT ROWID;"""
 DIGESTED: Final = f"SELECT * FROM usage ORDER BY {_KEY}"
+DAYS: Final = "SELECT DISTINCT day FROM usage"
+ROWS_OF_DAY: Final = f"""
+    SELECT {_KEY}, calls, input, output, cache_read, cache_write, reasoning FROM usage WHERE day=?
+"""
 
 _MODELS: Final = "SELECT DISTINCT model FROM usage WHERE day=? AND prefix=? AND key_id=?"
 _ADD: Final = (

@@ -35,6 +35,7 @@ import zstandard
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.context import SEQ_MASK, BodyInfoRow, BodyRow, IdRow, KeyRow, rowid
 from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.state.shard.ledger import DAY_MS
 from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.storage.databases import files, search_index
 from context_node.storage.databases import tables as sql
@@ -131,6 +132,7 @@ class StateStore:
         self.path = path
         self.shard = shard
         self._options = options
+        self._charged_days: set[int] = set()
         self._poison: StorageError | None = None
         self.corruption: StorageCorrupt | None = None
         """The first damage that was found."""
@@ -257,6 +259,11 @@ class StateStore:
         """The newest rewrite up to this version; None if there was none."""
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
+
+    def take_charged_days(self) -> set[int]:
+        """Return the days, counted from 1970, whose token sums have changed since the last call."""
+        days, self._charged_days = self._charged_days, set()
+        return days
 
     def query(self, statement: str, values: Sequence[Any] = ()) -> list[Any]:
         """The rows of a query. Other modules of this package build their own."""
@@ -526,6 +533,7 @@ class StateStore:
             add_events(self._database, own, changes.restored_events)
         if changes.charges:
             add_charges(self._database, changes.charges)
+            self._charged_days.update(each.at_ms // DAY_MS for each in changes.charges)
         self._put_applied(flush.applied)
 
     def _put_applied(self, applied: Applied) -> None:

@@ -1,0 +1,223 @@
+"""The SQL views for analysts, and the columns and the table that only these views need.
+
+`docs/operating/analytics.md` documents the views. Users' reports depend on them, so a later step
+may add a column at the end of a view, but never removes or renames one.
+
+The steps are counted apart from `schema.MIGRATIONS`, because they only add. A node of the previous
+release ignores them, and so keeps archiving during a rolling upgrade and after a rollback.
+"""
+
+from typing import Final
+
+_TABLES: Final = """
+    ALTER TABLE {schema}.contexts
+        ADD active_bounds bigint[], ADD copied_seq bigint, ADD lineage_revision bigint;
+    CREATE INDEX contexts_without_lineage ON {schema}.contexts (shard, context_id)
+        WHERE lineage_revision IS DISTINCT FROM revision;
+
+    CREATE TABLE {schema}.ledger (
+        shard integer NOT NULL,
+        day date NOT NULL,
+        tenant text NOT NULL,
+        key_id text NOT NULL,
+        model text NOT NULL,
+        purpose text NOT NULL,
+        calls bigint NOT NULL,
+        input_tokens bigint NOT NULL,
+        output_tokens bigint NOT NULL,
+        cache_read_tokens bigint NOT NULL,
+        cache_write_tokens bigint NOT NULL,
+        reasoning_tokens bigint NOT NULL,
+        PRIMARY KEY (day, shard, tenant, key_id, model, purpose)
+    );
+"""
+
+_MESSAGE_BODIES: Final = r"""
+    CREATE VIEW {schema}._message_bodies AS
+    SELECT
+        context_id, incarnation, seq, role, token_count, inserted_at,
+        chat.metadata->>'user' AS user_id,
+        CASE WHEN lineage_revision = revision THEN width_bucket(seq, active_bounds) % 2 = 1 END
+            AS is_active,
+        -- Forks that 0.2 made have their origin only in their metadata.
+        seq <= CASE
+            WHEN copied_seq > 0 THEN copied_seq
+            WHEN jsonb_typeof(chat.metadata->'forked_at_seq') = 'number'
+                THEN (chat.metadata->'forked_at_seq')::numeric
+            ELSE 0
+        END AS is_copy,
+        -- jsonb cannot store U+0000, which tools do print. It becomes U+FFFD.
+        coalesce(body, regexp_replace(raw, '(?<!\\)((?:\\\\)*)\\u0000', '\1\\ufffd', 'g')::jsonb)
+            AS body
+    FROM {schema}.messages JOIN {schema}.contexts AS chat USING (context_id, incarnation);
+"""
+
+_CHATS: Final = """
+    CREATE VIEW {schema}.chats AS
+    SELECT
+        context_id,
+        metadata->>'user' AS user_id,
+        coalesce(metadata->>'title', preview) AS title,
+        created_at,
+        last_message_at,
+        archived_seq AS message_count,
+        status <> 'active' AS is_deleted,
+        metadata->>'forked_from' AS forked_from,
+        metadata
+    FROM {schema}.contexts;
+"""
+
+_CHAT_MESSAGES: Final = r"""
+    CREATE VIEW {schema}.chat_messages AS
+    SELECT
+        context_id, seq, user_id,
+        inserted_at AS created_at,
+        CASE
+            WHEN role = 'developer' THEN 'system'
+            -- Anthropic and Bedrock send the results of tools in the user's role.
+            WHEN role = 'user' AND body->'parts' @> '[{{"type": "tool_result"}}]'
+                AND NOT body->'parts' @> '[{{"type": "text"}}]' THEN 'tool'
+            ELSE role
+        END AS role,
+        (
+            SELECT string_agg(nullif(coalesce(part->>'text', part->>'transcript'), ''), E'\n')
+            FROM jsonb_array_elements(body->'parts') AS part
+            WHERE part->>'type' IN ('text', 'audio', 'input_audio', 'output_audio')
+        ) AS text,
+        is_active, is_copy,
+        body ? 'erased' AS is_erased,
+        merged.metadata->>'ending' AS ending,
+        merged.metadata->>'rating' AS rating,
+        body->>'id' AS message_id,
+        coalesce((body->>'parent')::bigint, seq - 1) AS parent_seq,
+        token_count,
+        merged.metadata,
+        body->'parts' AS parts
+    FROM {schema}._message_bodies
+    LEFT JOIN {schema}.patched_metadata AS patch USING (context_id, incarnation, seq),
+    LATERAL (
+        SELECT CASE
+            WHEN patch.metadata IS NULL THEN body->'metadata'
+            ELSE (body->'metadata' || patch.metadata)
+                - ARRAY(SELECT key FROM jsonb_each(patch.metadata) WHERE value = 'null')
+        END AS metadata
+    ) AS merged;
+"""
+
+# These rules mirror `context_windows.messages.parts`. A test compares the two for every SDK.
+_TOOL_PARTS: Final = """
+    CREATE VIEW {schema}._tool_parts AS
+    SELECT
+        context_id, incarnation, seq, position, user_id, inserted_at, is_active, is_copy, part,
+        -- In LIKE, "_" matches "-" too, so '%tool_result' has both spellings.
+        -- The AI SDK's UI part for a tool named "result" has the type of a result, and a state.
+        type NOT LIKE '%tool_result' OR type LIKE 'tool-%' AND part ? 'state' AS is_call,
+        coalesce(part->>'tool_call_id', part->>'toolCallId', part->>'tool_use_id', part->>'id')
+            AS call_id,
+        CASE
+            WHEN part->>'state' = 'output-denied' OR part->'approval'->'approved' = 'false'
+                OR type = 'tool-result' AND part->'output'->>'type' = 'execution-denied'
+                OR part->>'item' = 'mcp_approval_response' AND part->'output'->'approve' = 'false'
+                THEN 'denied'
+            WHEN 'true' IN (part->'is_error', part->'isError') OR part->'error' <> 'null'
+                OR part->>'status' IN ('failed', 'error') OR part->>'state' = 'output-error'
+                OR type = 'tool-result' AND part->'output'->>'type' LIKE 'error-%'
+                OR type = 'tool_result' AND part->'output'->'error' NOT IN ('null', 'false', '""')
+                OR part->'content'->>'type' LIKE '%tool_result_error'
+                THEN 'failed'
+            WHEN part->>'status' = 'running' OR part->'preliminary' = 'true' THEN NULL
+            WHEN part->>'state' = 'output-available'
+                OR type LIKE '%tool_result' AND NOT part ? 'state'
+                -- OpenAI's hosted tools, such as web_search_call, have no separate result.
+                OR type NOT LIKE '%tool_call' AND type LIKE '%call'
+                    AND (part->>'status' = 'completed' OR part->'output' <> 'null')
+                THEN 'succeeded'
+        END AS outcome,
+        coalesce(
+            part->'errorText',
+            nullif(part->'error', 'null'),
+            CASE WHEN type = 'tool-result'
+                THEN coalesce(part->'output'->'value', part->'output'->'reason') END,
+            part->'output', part->'content', part->'result', part->'approval'->'reason'
+        ) AS output
+    FROM {schema}._message_bodies,
+        jsonb_array_elements(body->'parts') WITH ORDINALITY AS parts(part, position),
+        LATERAL (SELECT part->>'type' AS type) AS typed
+    WHERE type <> 'text'
+        AND type ~ '^tool-|^dynamic-tool$|_call$|tool_use$|tool_result$'
+        AND type NOT LIKE 'data-%'
+        AND type NOT IN ('tool-approval-request', 'tool-approval-response');
+"""
+
+_TOOL_CALLS: Final = r"""
+    CREATE VIEW {schema}.tool_calls AS
+    SELECT
+        context_id, call.seq, position, user_id,
+        inserted_at AS created_at,
+        call_id,
+        coalesce(
+            CASE WHEN part->>'item' = 'mcp_approval_request' THEN part->'input'->>'name' END,
+            part->>'name', part->>'toolName',
+            substring(part->>'type' FROM '^tool-(.*)'), substring(part->>'type' FROM '(.*)_call$')
+        ) AS tool,
+        coalesce(part->'input', part->'rawInput', part->'args', part->'arguments', part->'action')
+            AS input,
+        coalesce(call.outcome, result.outcome, 'unanswered') AS status,
+        coalesce(
+            (
+                SELECT string_agg(block->>'text', E'\n')
+                FROM jsonb_path_query(final.output, '$[*] ? (@.type == "text")') AS block
+            ),
+            final.output #>> '{{}}'
+        ) AS output,
+        CASE WHEN call.outcome IS NULL THEN result.seq ELSE call.seq END AS result_seq,
+        is_active
+    FROM {schema}._tool_parts AS call
+    -- Gemini and many local models reuse ids, so the search ends at the next call with this id.
+    LEFT JOIN LATERAL (
+        SELECT seq, is_call, outcome, output
+        FROM {schema}._tool_parts AS later
+        WHERE call.outcome IS NULL
+            AND (later.context_id, later.incarnation) = (call.context_id, call.incarnation)
+            AND later.seq >= call.seq AND later.call_id = call.call_id
+            AND (later.is_active OR call.is_active IS NOT TRUE)
+            AND CASE WHEN later.is_call THEN later.seq > call.seq ELSE later.outcome IS NOT NULL END
+        ORDER BY later.seq LIMIT 1
+    ) AS result ON NOT result.is_call,
+    LATERAL (
+        SELECT CASE WHEN call.outcome IS NULL THEN result.output ELSE call.output END AS output
+    ) AS final
+    WHERE call.is_call AND NOT is_copy
+        -- Once it is approved, OpenAI reports the same call again as an mcp_call.
+        AND (part->>'item', result.outcome) IS DISTINCT FROM ('mcp_approval_request', 'succeeded');
+"""
+
+_USAGE: Final = """
+    CREATE VIEW {schema}.usage AS
+    SELECT
+        day, tenant, key_id, model, purpose,
+        sum(calls)::bigint AS calls,
+        sum(input_tokens)::bigint AS input_tokens,
+        sum(output_tokens)::bigint AS output_tokens,
+        sum(cache_read_tokens)::bigint AS cache_read_tokens,
+        sum(cache_write_tokens)::bigint AS cache_write_tokens,
+        sum(reasoning_tokens)::bigint AS reasoning_tokens
+    FROM {schema}.ledger GROUP BY day, tenant, key_id, model, purpose;
+
+    CREATE VIEW {schema}.message_usage AS
+    SELECT
+        context_id, seq, user_id,
+        inserted_at AS created_at,
+        (inserted_at AT TIME ZONE 'UTC')::date AS day,
+        body->'usage'->>'model' AS model,
+        (body->'usage'->'input_tokens')::bigint AS input_tokens,
+        (body->'usage'->'output_tokens')::bigint AS output_tokens,
+        (body->'usage'->'cache_read_tokens')::bigint AS cache_read_tokens,
+        (body->'usage'->'cache_write_tokens')::bigint AS cache_write_tokens,
+        (body->'usage'->'reasoning_tokens')::bigint AS reasoning_tokens,
+        is_active
+    FROM {schema}._message_bodies WHERE body ? 'usage' AND NOT is_copy;
+"""
+
+STEPS: Final = (_TABLES, _MESSAGE_BODIES, _CHATS, _CHAT_MESSAGES, _TOOL_PARTS, _TOOL_CALLS, _USAGE)
+"""Applied once and in order. The row `view_steps` of the table `meta` counts the applied steps."""

@@ -1,0 +1,206 @@
+"""The SQL views look the same for every SDK, and agree with the API."""
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import asyncpg
+import pytest
+
+from formats.conversations import DIALECTS, conversations, is_models
+from support.api.cluster_calls import send
+from support.archive import archive_calls
+from support.archive.archive_rows import query, until_found
+from support.archive.archived_nodes import archived_node
+from support.archive.view_checks import MANUAL, QUESTIONS, assert_views_agree, question
+from support.gateway.gateways import running_gateway, user
+from support.gateway.model_server import running_model
+from support.machine.effort import seeds
+from support.machine.waiting import wait_until
+from support.nodes.in_process import Served, http_api
+from support.nodes.processes import running_node
+from support.releases.frozen import RELEASES, Release
+
+ASKED, ARGS, ERROR, ANSWER = "Where is my order?", {"id": 7}, "Timed out", "I cannot tell."
+TEXT = {"type": "text", "text": ANSWER}
+FUNCTION = {"name": "find", "arguments": '{"id":7}'}
+# fmt: off
+TURNS: dict[str, list[dict[str, Any]]] = {
+    "openai": [
+        {"role": "assistant",
+         "tool_calls": [{"id": "c", "type": "function", "function": FUNCTION}]},
+        {"role": "tool", "tool_call_id": "c", "content": ERROR},
+        {"role": "assistant", "content": ANSWER},
+    ],
+    "anthropic": [
+        {"role": "assistant",
+         "content": [{"type": "tool_use", "id": "c", "name": "find", "input": ARGS}]},
+        {"role": "user", "content": [{"type": "tool_result", "tool_use_id": "c", "is_error": True,
+                                      "content": [{"type": "text", "text": ERROR}]}]},
+        {"role": "assistant",
+         "content": [{"type": "thinking", "thinking": "Hm.", "signature": "s"}, TEXT]},
+    ],
+    "ai-sdk": [
+        {"id": "a", "role": "assistant", "parts": [
+            {"type": "step-start"},
+            {"type": "tool-find", "toolCallId": "c", "state": "output-error", "input": ARGS,
+             "errorText": ERROR},
+            TEXT,
+        ]},
+    ],
+}
+HOSTED = [
+    {"type": "server_tool_use", "id": "s", "name": "web_fetch", "input": {}},
+    {"type": "web_fetch_tool_result", "tool_use_id": "s",
+     "content": {"type": "web_fetch_tool_result_error", "error_code": "url_not_accessible"}},
+    {"type": "web_search_call", "id": "w", "status": "completed", "action": {"type": "search"}},
+    {"type": "mcp_call", "id": "m", "name": "roll", "arguments": "{}",
+     "output": "4", "error": None},
+]
+# fmt: on
+
+
+@asynccontextmanager
+async def serving(folder: Path, dsn: str) -> AsyncIterator[tuple[Served, Any]]:
+    async with (
+        archived_node(folder, dsn, tail_keep=None, shards=2) as node,
+        http_api(node.service) as api,
+    ):
+        yield Served(node.life, api, node.life.clock), node.archived
+
+
+async def test_the_queries_of_the_manual_count_each_turn_once(dsn: str, tmp_path: Path) -> None:
+    usage = {"input_tokens": 100, "output_tokens": 10, "model": "m"}
+    async with serving(tmp_path, dsn) as (one, archived):
+        for name, (*steps, answer) in TURNS.items():
+            await one.chat(name, ASKED, metadata={"user": "ana"})
+            ended = {**answer, "usage": usage, "metadata": {"ending": "stopped"}}
+            path = f"/contexts/{name}/messages"
+            seq = (await one.ask("POST", path, {"messages": [*steps, ended]}))["seq"]
+            await one.ask("PATCH", f"{path}/{seq}/metadata", {"metadata": {"rating": "down"}})
+        await one.fork("anthropic", id="chat-42")
+        await one.ask("PUT", "/contexts/chat-42", {"metadata": {"title": "Shared"}})
+        await one.ask("POST", "/usage", {"usage": usage, "model": "m"})
+        await archived()
+        await one.node.flush_all()
+        await until_found(dsn, "SELECT sum(calls) FROM contextstore.usage", [(4,)])
+
+    connection = await asyncpg.connect(dsn)
+    await connection.execute(re.findall(r"(?s)```sql\n(.*?)```", MANUAL)[0] + "SET ROLE analyst")
+    said, billed, users, tools, rated, endings = [
+        [*map(tuple, await connection.fetch(sql))] for sql in QUESTIONS.values()
+    ]
+    for view, table in re.findall(r"(?s)### (\w+)\n(.*?)(?=\n##)", MANUAL):
+        columns = (await connection.prepare(f"TABLE contextstore.{view}")).get_attributes()
+        documented = re.findall(r"`(\w+)`", "".join(re.findall(r"(?m)^\|(.*?)\|", table)))
+        assert sorted(each.name for each in columns) == sorted(documented)
+    await connection.close()
+
+    assert said == [("user", ASKED), ("assistant", ANSWER)]
+    assert [row[1:] for row in billed] == [("m", 400, 40)]
+    assert [row[1:] for row in users] == [("ana", 300, 30), ("(no stored answer)", 100, 10)]
+    assert tools == [("find", 3, 2)]
+    assert [text for _, _, text in rated] == [ANSWER] * 3
+    assert [row[1:] for row in endings] == [("stopped", 3)]
+    questions = "SELECT text FROM contextstore.chat_messages WHERE role = 'user' AND NOT is_copy"
+    assert await query(dsn, questions) == [(ASKED,)] * 3
+    calls = await query(dsn, "SELECT input, output FROM contextstore.tool_calls")
+    assert calls == [('{"id": 7}', ERROR)] * 3
+
+
+async def test_hosted_tools_and_text_that_jsonb_refuses_are_there(dsn: str, tmp_path: Path) -> None:
+    async with serving(tmp_path, dsn) as (one, archived):
+        parts = [*HOSTED, {"type": "text", "text": "a\0\0\\u0000"}]
+        message = {"role": "assistant", "parts": parts}
+        await one.ask("POST", "/contexts/c/messages?create=true&format=parts", {"message": message})
+        await archived()
+    assert await query(dsn, "SELECT tool, status FROM contextstore.tool_calls ORDER BY 1") == [
+        ("roll", "succeeded"),
+        ("web_fetch", "failed"),
+        ("web_search", "succeeded"),
+    ]
+    texts = await query(dsn, "SELECT text FROM contextstore.chat_messages")
+    assert texts == [("a\ufffd\ufffd\\u0000",)]
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.generated
+@pytest.mark.parametrize("dialect", DIALECTS)
+async def test_the_views_agree_with_the_api(dsn: str, tmp_path: Path, dialect: str) -> None:
+    async with serving(tmp_path, dsn) as (one, archived):
+        for conversation in conversations(seeds(20), dialect):
+            random, name = Random(conversation.seed), f"chat-{conversation.seed}"
+            copied = {name: 0}
+            await one.chat(name, metadata={"user": "ana"})
+            for message in conversation.messages:
+                path = f"/contexts/{name}"
+                usage = {"usage": {"input_tokens": 9}} if is_models(message) else {}
+                body = {"message": message | usage}
+                last = (await one.ask("POST", f"{path}/messages?format={dialect}", body))["seq"]
+                seq = random.randint(max(1, last - 3), last)
+                match random.randrange(15):
+                    case 0 if seq > copied[name]:
+                        await one.ask("PUT", f"{path}/branch", {"head": seq})
+                    case 1 if seq > copied[name]:
+                        copied[name := await one.fork(name, seq=seq)] = seq
+                    case 2:
+                        await one.ask("DELETE", f"{path}/messages/{seq}")
+                    case 3:
+                        patch = {"metadata": {"rating": "down", "model": None}}
+                        await one.ask("PATCH", f"{path}/messages/{last}/metadata", patch)
+            await archived()
+            for name, seq in copied.items():
+                await assert_views_agree(one.api, dsn, name, seq)
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_short_chats_of_the_gateway_add_up_to_the_models_bill(dsn: str, tmp_path: Path) -> None:
+    with (
+        running_node(tmp_path, *archive_calls.QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node,
+        running_model() as model,
+        running_gateway(node.url, model.url) as gateway,
+    ):
+        for turns in 1, 2, 3:
+            history = []
+            for turn in range(turns):
+                history.append(user(f"Question {turn} of {turns}"))
+                history.append(gateway.chat(history, user="ana").json()["choices"][0]["message"])
+        billed = sum(each["prompt_tokens"] for each in model.usages)
+        archive_calls.wait_for_tables(dsn)
+        for sql in question("billed"), question("each user"):
+            wait_until(
+                lambda sql=sql: sum(row[2] for row in archive_calls.query(dsn, sql)) == billed,
+                "the whole bill",
+            )
+
+
+@pytest.mark.slow
+def test_an_archive_of_0_2_gets_the_views_without_a_write(dsn: str, tmp_path: Path) -> None:
+    release = Release(RELEASES / "0.2")
+    release.load_archive(dsn)
+    data, options = release.unpack("data", tmp_path), ("--shards", "2", *archive_calls.QUICK)
+
+    def wait_for(statement: str, *values: object) -> None:
+        rows = [(value,) for value in values]
+        wait_until(lambda: archive_calls.query(dsn, statement) == rows, statement)
+
+    with running_node(data, *options, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
+        wait_for("SELECT to_regclass('contextstore.usage') IS NULL", False)
+        wait_for("SELECT seq FROM contextstore.chat_messages WHERE is_active IS NULL")
+        wait_for("SELECT count(*) > 0 FROM contextstore.usage", True)
+        chat = f"{node.url}/v1/contexts/edited"
+        active = [each["seq"] for each in send(f"{chat}/messages")["messages"]]
+        others = [seq for seq in range(1, send(chat)["archived_seq"] + 1) if seq not in active]
+        assert others
+        wait_for(
+            "SELECT seq FROM contextstore.chat_messages"
+            " WHERE context_id = 'edited' AND NOT is_active ORDER BY seq",
+            *others,
+        )
+    # A node of 0.2 would refuse a higher version.
+    wait_for("SELECT value FROM contextstore.meta WHERE key = 'version'", "1")
