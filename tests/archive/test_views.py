@@ -126,6 +126,19 @@ async def test_hosted_tools_and_text_that_jsonb_refuses_are_there(dsn: str, tmp_
     assert texts == [("a\ufffd\ufffd\\u0000",)]
 
 
+async def test_parallel_calls_with_one_id_get_their_own_results(dsn: str, tmp_path: Path) -> None:
+    call, result, _ = TURNS["openai"]
+    messages = [call | {"tool_calls": call["tool_calls"] * 2}, result, result | {"content": "B"}]
+    async with serving(tmp_path, dsn) as (one, archived):
+        await one.chat("c", metadata={"user": "bob", "title": "\0"})
+        await one.ask("POST", "/contexts/c/messages", {"messages": messages})
+        await archived()
+    calls = await query(
+        dsn, "SELECT user_id, output FROM contextstore.tool_calls ORDER BY position"
+    )
+    assert calls == [("bob", ERROR), ("bob", "B")]
+
+
 @pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.generated

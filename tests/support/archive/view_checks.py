@@ -82,6 +82,10 @@ def _calls(messages: list[dict[str, Any]], active: set[int]) -> Iterator[tuple[i
         if call.kind != CALL or _is_hosted(call.part):
             continue
         seq, status = call.message["seq"], "unanswered"
+        twins = "state" not in call.part and sum(
+            (one.kind, one.call_id, one.message["seq"]) == (CALL, call.call_id, seq)
+            for one in pieces[:at]
+        )
         for later in pieces[at + 1 :]:
             is_elsewhere = seq in active and later.message["seq"] not in active
             if later.call_id != call.call_id or is_elsewhere:
@@ -90,6 +94,8 @@ def _calls(messages: list[dict[str, Any]], active: set[int]) -> Iterator[tuple[i
                 break
             is_own = later.part is call.part or "state" not in later.part
             if later.kind == RESULT and is_own and later.part.get("status") != "running":
+                if (twins := twins - 1) >= 0:
+                    continue
                 has_error = later.is_error or (type(later.value) is dict and "error" in later.value)
                 status = "denied" if is_denial(later.part) else ["succeeded", "failed"][has_error]
                 break

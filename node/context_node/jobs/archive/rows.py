@@ -305,8 +305,8 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
         [one.seq for one in contexts],
         [one.revision for one in contexts],
         [one.status for one in contexts],
-        [one.metadata.decode() for one in contexts],
-        [fits_jsonb(one.metadata) for one in contexts],
+        [_for_jsonb(one.metadata) for one in contexts],
+        [one.lineage.active_bounds for one in contexts],
         [_EPOCH + timedelta(milliseconds=one.created_at_ms) for one in contexts],
         [_EPOCH + timedelta(milliseconds=one.updated_at_ms) for one in contexts],
         [with_digest(one.record, one.context_id, one.incarnation) for one in contexts],
@@ -319,13 +319,13 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """For each context, a JSON array of `last_message_at`, `preview` and its `Lineage`."""
+    """For each context, a JSON array of `last_message_at`, `preview` and `copied_seq`."""
     return [
         msgspec.json.encode(
             (
                 one.last_message_at_ms and _EPOCH + timedelta(milliseconds=one.last_message_at_ms),
                 one.preview or None,
-                *one.lineage,
+                one.lineage.copied_seq,
             )
         ).decode()
         for one in contexts
@@ -339,13 +339,18 @@ def patched_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...
             one.context_id,
             one.incarnation,
             seq,
-            members.decode() if fits_jsonb(members) else None,
+            _for_jsonb(members),
             with_digest(members, one.context_id, one.incarnation, seq),
         )
         for one in contexts
         for seq, _, members in one.patched
     ]
     return tuple(map(list, zip(*rows, strict=True)))
+
+
+def _for_jsonb(raw: bytes) -> str:
+    """Return a JSON text with U+FFFD in place of U+0000."""
+    return _NUL.sub(lambda found: found[0].replace(b"0000", b"fffd"), raw).decode()
 
 
 def fits_jsonb(raw: bytes) -> bool:

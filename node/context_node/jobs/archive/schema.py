@@ -202,14 +202,14 @@ _INSERT_CONTEXTS: Final = """
     )
     SELECT
         context_id, incarnation, archived_seq, revision, status,
-        CASE WHEN fits_jsonb THEN metadata::jsonb END, created_at, updated_at, node_data,
+        metadata::jsonb, created_at, updated_at, node_data,
         node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1,
-        (listed->>2)::bigint[], (listed->>3)::bigint, revision
+        active_bounds::bigint[], (listed->>2)::bigint, revision
     FROM unnest(
-        $1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::text[], $6::text[], $7::bool[],
+        $1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::text[], $6::text[], $7::text[],
         $8::timestamptz[], $9::timestamptz[], $10::bytea[], $12::bytea[], $LISTED::jsonb[]
     ) AS given(
-        context_id, incarnation, archived_seq, revision, status, metadata, fits_jsonb,
+        context_id, incarnation, archived_seq, revision, status, metadata, active_bounds,
         created_at, updated_at, node_data, node_preamble, listed
     )
 """

@@ -114,6 +114,7 @@ _TOOL_PARTS: Final = """
         type NOT LIKE '%tool_result' OR type LIKE 'tool-%' AND part ? 'state' AS is_call,
         coalesce(part->>'tool_call_id', part->>'toolCallId', part->>'tool_use_id', part->>'id')
             AS call_id,
+        body->'parts' AS all_parts,
         CASE
             WHEN part->>'state' = 'output-denied' OR part->'approval'->'approved' = 'false'
                 OR type = 'tool-result' AND part->'output'->>'type' = 'execution-denied'
@@ -138,7 +139,8 @@ _TOOL_PARTS: Final = """
             nullif(part->'error', 'null'),
             CASE WHEN type = 'tool-result'
                 THEN coalesce(part->'output'->'value', part->'output'->'reason') END,
-            part->'output', part->'content', part->'result', part->'approval'->'reason'
+            part->'output', part->'content', part->'result', part->'outputs', part->'results',
+            part->'approval'->'reason'
         ) AS output
     FROM {schema}._message_bodies,
         jsonb_array_elements(body->'parts') WITH ORDINALITY AS parts(part, position),
@@ -160,8 +162,10 @@ _TOOL_CALLS: Final = r"""
             part->>'name', part->>'toolName',
             substring(part->>'type' FROM '^tool-(.*)'), substring(part->>'type' FROM '(.*)_call$')
         ) AS tool,
-        coalesce(part->'input', part->'rawInput', part->'args', part->'arguments', part->'action')
-            AS input,
+        coalesce(
+            part->'input', part->'rawInput', part->'args', part->'arguments',
+            part->'action', part->'code', part->'queries'
+        ) AS input,
         coalesce(call.outcome, result.outcome, 'unanswered') AS status,
         coalesce(
             (
@@ -183,6 +187,13 @@ _TOOL_CALLS: Final = r"""
             AND (later.is_active OR call.is_active IS NOT TRUE)
             AND CASE WHEN later.is_call THEN later.seq > call.seq ELSE later.outcome IS NOT NULL END
         ORDER BY later.seq LIMIT 1
+        -- Parallel calls with one id get their results in order.
+        OFFSET (
+            SELECT count(*)
+            FROM jsonb_array_elements(call.all_parts) WITH ORDINALITY AS one(part, n)
+            WHERE n < call.position AND one.part->'type' = call.part->'type'
+                AND call.call_id IN (part->>'tool_call_id', part->>'toolCallId', part->>'id')
+        )
     ) AS result ON NOT result.is_call,
     LATERAL (
         SELECT CASE WHEN call.outcome IS NULL THEN result.output ELSE call.output END AS output
