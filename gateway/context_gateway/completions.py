@@ -166,7 +166,9 @@ class Completion:
         if self._tenant is not None and answer.finish_reason is None:
             services.recorder.report(self._tenant, bill)
         elif self._tenant is not None:
-            settings = recorded_settings(request.model, self._limits, self._named)
+            settings = recorded_settings(
+                request.model, self._limits, self._named, services.settings
+            )
             message, reason = answer.message(), (answer.finish_reason or "").lower()
             marks = ending_marks(ENDINGS.get(reason, reason), calls_tools="tool_calls" in message)
             chat = Chat(request.messages, [message], "openai", bill, self._names, settings, marks)

@@ -10,6 +10,7 @@ from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
 from context_gateway.admission import in_slices, in_thread, used_bytes
+from context_gateway.chains.recorder import RecordedSettings
 from context_gateway.chains.tenants import CHECK_S, Tenant
 from context_gateway.checks import check_files
 from context_gateway.limits import ModelLimits
@@ -152,15 +153,21 @@ def budget_within(limits: ModelLimits, named: Json | None) -> int | None:
     return min(filter(None, budgets), default=None)
 
 
-def recorded_settings(model: str, limits: ModelLimits, named: Json | None) -> Json:
+def recorded_settings(
+    model: str, limits: ModelLimits, named: Json | None, settings: Settings
+) -> RecordedSettings:
     """Return the window settings with which a copy of a chat is saved in the store. They mirror the
     gateway's settings, so that the web console shows about the window that the model received."""
-    return {
-        "token_budget": min(budget_within(limits, named) or BUDGET_MAX, BUDGET_MAX),
-        "policy": chosen_policy(named),
-        **({"model": model} if model else {}),
-        **({"retention": named["retention"]} if named and "retention" in named else {}),
-    }
+    # The chat refers to the policy and copies none of its values, so that changes reach it.
+    own = settings.policy_field() | ({"model": model} if model else {})
+    budget = min(budget_within(limits, named) or BUDGET_MAX, BUDGET_MAX)
+    if budget != (named or {}).get("token_budget"):
+        own["token_budget"] = budget
+    # No model would ever read the summaries of a copy.
+    summarizes = named is not None and named["strategy"] in _SUMMARIZING
+    return RecordedSettings(
+        own, {"settings": {"policy": chosen_policy(named)}} if summarizes else {}
+    )
 
 
 def _count_images(messages: list[Json]) -> int:

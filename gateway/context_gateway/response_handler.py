@@ -438,7 +438,7 @@ class ResponseHandler:
             self._report(bill)
         else:
             answer = [*map(without_logprobs, output.items)]
-            settings = recorded_settings(request.model, self._limits, self._named)
+            settings = recorded_settings(request.model, self._limits, self._named, self._settings)
             asked, answer = envelopes_first(request.items), envelopes_first(answer)
             calls_tools = any(item["type"] in CALLS for item in output.items)
             marks = ending_marks(output.incomplete_reason, calls_tools=calls_tools)

@@ -5,8 +5,9 @@ from click.testing import CliRunner
 
 from context_gateway.process import gateway as command
 from contextstore import Store
-from support.gateway.gateways import context_of, running_gateway
+from support.gateway.gateways import context_of, recordings, running_gateway
 from support.gateway.model_server import Json, Model
+from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 
 UPSTREAM = ["--upstream", "http://127.0.0.1:8080"]
@@ -71,3 +72,23 @@ def test_both_apis_give_the_model_the_instructions_of_the_policy(
         gateway.ask("Hello")
         gateway.chat([{"role": "user", "content": "Hello"}])
     assert model.said(-2) == model.said(-1) == [("system", "Be brief."), ("user", "Hello")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("strategy", ["auto", "webhook"])
+def test_a_recorded_chat_follows_the_retention_of_its_policy(
+    model: Model, node: RunningNode, keys: dict[str, str], strategy: str
+):
+    name, config = f"short-{strategy}", {"url": model.url} if strategy == "webhook" else {}
+    chat = [{"role": role, "content": name} for role in ("user", "assistant", "user")]
+    with Store(node.url, keys["admin"]) as admin:
+        policy = {"strategy": strategy, "config": config, "retention": "1h"}
+        admin.request("PUT", f"/v1/policies/{name}", policy)
+        with running_gateway(node.url, model.url, "--policy", name, key=keys["admin"]) as gateway:
+            gateway.chat(chat, user=name)
+            wait_until(lambda: recordings(gateway) == 1, "the recording")
+        (found,) = admin.request("GET", "/v1/contexts", query={"metadata.user": name})["contexts"]
+        assert found["expires_at"] and ("ref" in found["policy"]) == (strategy == "auto")
+
+        admin.request("DELETE", f"/v1/policies/{name}")
+        assert "expires_at" not in admin.request("GET", f"/v1/contexts/{found['id']}")

@@ -60,15 +60,27 @@ async def test_the_smaller_limit_of_policy_and_model_counts(tmp_path: Path) -> N
 
 async def test_older_chats_follow_a_new_default_policy(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
-        await one.chat("chat", "Hello")
+        await one.chat("chat", *TEXTS[:9])
         await one.chat("own", "Hello", policy={"strategy": "last_n"})
+        assert (await window(one))["used_tokens"] > 4_000
         await set_policy(one, token_budget=4_000, instructions="Be brief.", default=True)
-        got = await window(one, asks=True)
-        assert (got["token_budget"], got["instructions"]) == (4_000, "Be brief.")
+        for asks in False, True:
+            got = await window(one, asks=asks)
+            assert (got["token_budget"], got["instructions"]) == (4_000, "Be brief.")
+            assert got["used_tokens"] <= 4_000
+            # An export has the own settings, so an imported chat follows the default too.
+            chat = await one.ask("GET", "/contexts/chat")
+            assert (chat["policy"]["ref"], chat["own_settings"]) == ("support", {})
         assert "instructions" not in await window(one, "own", asks=True)
 
         await set_policy(one, token_budget=4_000)
         assert (await window(one, asks=True))["token_budget"] == 8_192
+
+        await one.chat("small", token_budget=400)
+        await set_policy(one, instructions=TEXTS[0], default=True)
+        message = {"message": {"role": "user", "content": "Hello"}}
+        refused = await one.api.call("POST", "/v1/contexts/small/messages", message)
+        assert "new default policy 'support'" in refused.json["message"]
 
 
 @pytest.mark.slow

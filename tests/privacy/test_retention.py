@@ -190,3 +190,30 @@ async def test_a_retention_that_newly_applies_purges_nothing_for_a_day(tmp_path:
         await one.ask("PUT", "/policies/short", {**body, "token_budget": 500})
         assert (await one.ask("GET", "/contexts/older"))["expires_at"] == begins_at
         assert await wait(one, 2 * HOUR_MS) == set()
+
+
+@pytest.mark.parametrize("of_call", [{"strategy": "last_n"}, {"ref": "short"}])
+async def test_the_policy_of_one_call_purges_nothing(tmp_path: Path, of_call: object) -> None:
+    async with served(tmp_path, shards=1, retention="1h") as one:
+        await one.ask("PUT", "/policies/legal", {**POLICY, "retention": "forever"})
+        await one.ask("PUT", "/policies/short", {**POLICY, "retention": "1h"})
+        await one.chat("held", "Hello", policy={"ref": "legal"})
+        await one.ask("POST", "/contexts/held/context", {"settings": {"policy": of_call}})
+
+        assert await wait(one, 2 * HOUR_MS) == {"held"}
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+async def test_idle_and_used_chats_fare_alike_when_the_default_goes(
+    tmp_path: Path, method: str
+) -> None:
+    async with served(tmp_path, shards=1, retention="1h") as one:
+        await one.chat("idle", "Hello")
+        await one.ask("PUT", "/policies/keep", {**POLICY, "retention": "forever", "default": True})
+        await one.chat("used", "Hello")
+        await wait(one, 2 * HOUR_MS)
+
+        await one.ask(method, "/policies/keep", POLICY if method == "PUT" else None)
+        await one.chat("used", "Again")
+        assert await wait(one, 23 * HOUR_MS) == {"idle", "used"}
+        assert len(await wait(one, 2 * HOUR_MS)) == (0 if method == "PUT" else 2)

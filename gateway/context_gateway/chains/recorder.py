@@ -61,6 +61,15 @@ REPORTS_MAX = 1_000
 are dropped with a warning."""
 
 
+class RecordedSettings(NamedTuple):
+    """The window settings of a saved chat, as fields of requests to the store."""
+
+    own: Json
+    """For the PUT request that creates the chat."""
+    of_append: Json
+    """For each append. These change the window, but not the policy that the chat follows."""
+
+
 class Chat(NamedTuple):
     """A chat to save in the store: the messages of a request, and the model's new answer."""
 
@@ -71,8 +80,7 @@ class Chat(NamedTuple):
     names: Json
     """The metadata that identifies the chat, such as the `user` and `session` that the request
     names."""
-    settings: Json
-    """The fields for the PUT request that creates the chat in the store."""
+    settings: RecordedSettings
     marks: Json
     """The metadata that says how the answer has ended."""
 
@@ -244,7 +252,7 @@ async def _store(
         messages[-1]["metadata"] = {**messages[-1].get("metadata", {}), **chat.marks}
     is_new = False
     for batch in in_batches(messages):
-        parent_seq, is_new = await _append(chain, batch, chat.format, parent_seq)
+        parent_seq, is_new = await _append(chain, batch, chat, parent_seq)
     return chain, not origin, has_bill and is_new
 
 
@@ -258,7 +266,7 @@ async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain
         if (await chain.get())["status"] == "active":
             return chain
         chain = Chain(tenant, f"chat_{random_text(24)}")
-    await configure(chain, {**chat.settings, "default_metadata": chat.names})
+    await configure(chain, {**chat.settings.own, "default_metadata": chat.names})
     return chain
 
 
@@ -273,15 +281,15 @@ def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
         yield {**message, "id": fingerprint}
 
 
-async def _append(
-    chain: Chain, batch: list[Json], format: str, parent_seq: int
-) -> tuple[int, bool]:
+async def _append(chain: Chain, batch: list[Json], chat: Chat, parent_seq: int) -> tuple[int, bool]:
     """Append the messages of `batch` that are not stored yet. Returns the sequence number of the
     batch's last message, and whether this call stored it."""
-    path, query = f"{chain.path}/messages", {"format": format, "recall": "false"}
+    path, query = f"{chain.path}/messages", {"format": chat.format, "recall": "false"}
     while batch:
         # The client's JSON encoder is so slow that a very large message would stall all requests.
-        body = msgspec.json.encode({"messages": batch, "parent": parent_seq})
+        body = msgspec.json.encode(
+            {"messages": batch, "parent": parent_seq, **chat.settings.of_append}
+        )
         try:
             appended = await chain.tenant.store.request(
                 "POST", path, body, query=query, key=random_text(20)

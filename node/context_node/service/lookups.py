@@ -33,7 +33,7 @@ from context_node.state.shard.context import (
     archived_upto,
     extra_tokens,
 )
-from context_node.state.shard.policies import Policy, strategy_for, with_policy
+from context_node.state.shard.policies import Policy, followed_config, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
 from context_windows.compaction.plan import Plan, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME
@@ -168,14 +168,17 @@ def describe_context(
 def _own_settings(config: Config, policies: dict[str, Policy]) -> dict[str, Any]:
     strategy = strategy_for(config.policy, policies)
     trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
+    # An import makes these settings a chat's own, so they must not include inherited values.
+    sources = config.sources
     settings = {
         "model": config.alias or config.model,
         "model_family": config.alias and config.model,
         "token_budget": config.own_budget,
         "tokenizer": config.has_own_tokenizer and config.tokenizer,
-        "trigger_ratio": trigger,
-        "target_ratio": target,
-        "policy": msgspec.to_builtins(_policy_view(config.policy, policies)),
+        "trigger_ratio": trigger if sources is None else sources.trigger_ratio,
+        "target_ratio": target if sources is None else sources.target_ratio and target,
+        "policy": not config.follows_default
+        and msgspec.to_builtins(_policy_view(config.policy, policies)),
     }
     return {name: value for name, value in settings.items() if value}
 
@@ -184,7 +187,7 @@ def context_view(
     context_id: str, meta: ContextMeta, state: ShardState, own: Preamble = NO_PREAMBLE
 ) -> ContextView:
     """The same from its `ContextMeta`, without the window."""
-    config, expires_at_ms = with_policy(meta.config, state.policies), state.expires_at_ms(meta)
+    config, expires_at_ms = followed_config(meta.config, state.policies), state.expires_at_ms(meta)
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
     )

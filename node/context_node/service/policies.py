@@ -112,7 +112,7 @@ class NamedPolicies(Operations):
         system = self.shards.replica(SYSTEM_SHARD)
         async with self._growing:
             check_total_size(system, [record])
-            record = _with_retention_date(system, record, self.now_ms())
+            record = _with_retention_dates(system, record, self.now_ms())
             accepted(await system.propose(PutPolicyCommand(self.now_ms(), record)))
         stored = system.machine.policies[name].record
         await self._copy_stored(stored)
@@ -261,15 +261,17 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
             ) from None
 
 
-def _with_retention_date(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """An unchanged policy keeps its date, because the operator stores it again and again."""
+def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
+    """An unchanged policy keeps its dates, because the operator stores it again and again."""
     present = system.machine.policies.get(record.name)
-    old = present.record if present and not present.record.deleted else None
-    if old and (old.retention, old.default) == (record.retention, record.default):
-        return msgspec.structs.replace(record, retention_since_ms=old.retention_since_ms)
-    if has_previous_rules(system):  # Nodes of 0.2 would not store the date.
-        return record
-    return msgspec.structs.replace(record, retention_since_ms=now_ms)
+    old = present.record if present else msgspec.structs.replace(record, deleted=True)
+    since_ms, until_ms = old.retention_since_ms, old.default_until_ms
+    is_changed = old.deleted or (old.retention, old.default) != (record.retention, record.default)
+    if is_changed and not has_previous_rules(system):  # Nodes of 0.2 would not store the dates.
+        since_ms = now_ms
+        if old.default and not record.default:
+            until_ms = now_ms
+    return msgspec.structs.replace(record, retention_since_ms=since_ms, default_until_ms=until_ms)
 
 
 def has_previous_rules(replica: Replica) -> bool:

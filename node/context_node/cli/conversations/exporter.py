@@ -126,7 +126,7 @@ class Exporter:
         # A list has neither instructions nor tools.
         view = await self._client.request("GET", context_path(view["id"]))
         fields = exported_fields(view)
-        if "ref" in fields["policy"]:
+        if "ref" in fields.get("policy", ()):
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
         path = context_path(view["id"]) + "/export"

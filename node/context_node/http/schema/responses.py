@@ -413,7 +413,8 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
         **view["own_settings"],
         **{at: view[at] for at in ("metadata", "retention", "instructions", "tools") if at in view},
     }
-    fields["policy"] = policy_for_request(fields["policy"])
+    if "policy" in fields:
+        fields["policy"] = policy_for_request(fields["policy"])
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]
     if "withheld_seq" in view:

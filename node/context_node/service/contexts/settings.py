@@ -227,6 +227,8 @@ class ContextSettings:
             return command
         own = changed_preamble(old, basis.tokenizer, preamble, config.tokenizer)
         context = require_context(replica, context.id)
+        if state.has_new_default(context):
+            _check_room_for_default(config, state.preamble(config, own))
         return await self._with_window(replica, context, command, config, own, request.recount)
 
     async def _with_window(
@@ -288,6 +290,22 @@ def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> P
     return replace(
         request, model=own.alias or own.model, model_family=own.model if own.alias else None
     )
+
+
+def _check_room_for_default(config: Config, preamble: Preamble) -> None:
+    """The caller may have changed nothing, so the usual error about the budget would puzzle
+    them."""
+    if (
+        config.follows_default
+        and config.policy.ref
+        and preamble.sizes.tokens >= config.token_budget
+    ):
+        raise Unprocessable(
+            f"Under the new default policy {config.policy.ref!r}, the instructions and tools take"
+            f" {preamble.sizes.tokens} tokens of this context's budget of {config.token_budget}."
+            " Raise the budget, or give the context another policy.",
+            field="token_budget",
+        )
 
 
 def settings_needed() -> SettingsNeeded:

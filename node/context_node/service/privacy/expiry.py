@@ -124,7 +124,7 @@ class Expiry:
         named = [
             (at_ms, at_ms + HOLD_MS <= now_ms, record.generation)
             for record in records
-            for at_ms in (record.retention_since_ms, record.updated_at_ms)
+            for at_ms in (record.retention_since_ms, record.default_until_ms, record.updated_at_ms)
         ]
         settings = named, state.default, state.held_at_ms, machine.reached_ms
         if progress.settings != settings:

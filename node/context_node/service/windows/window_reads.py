@@ -61,12 +61,14 @@ from context_node.state.shard.context import (
     Config,
     Context,
     ContextMeta,
+    adopt_preamble,
     extra_tokens,
     messages_budget,
 )
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import spans
 from context_node.state.shard.past_windows import RewriteRecord, read_rewrite
+from context_node.state.shard.policies import followed_config, followed_spec
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
@@ -211,9 +213,9 @@ class WindowReads(Operations):
     ) -> None:
         """Move an entry that has nothing of the stored window to the checkpoint of a base."""
         context, rendered = require_context(replica, entry.context_id), entry.rendered
-        if not _needs_items(entry, context, request) or replica.machine.follows_newer_policy(
-            context
-        ):
+        machine = replica.machine
+        is_outdated = machine.follows_newer_policy(context) or machine.has_new_default(context)
+        if is_outdated or not _needs_items(entry, context, request):
             return
         view = present_view(replica, context, self.rules)
         if may_exceed(view, request.model_family or request.model):
@@ -283,12 +285,15 @@ class WindowReads(Operations):
     ) -> WindowView:
         """The window at the request's version, fitted to its budget or to a newer policy."""
         rules, budget_tokens = self.rules, request.budget_tokens
+        has_new_default = replica.machine.has_new_default(context)
         if request.at_version is not None:
             past = PastWindows(self.histories, replica, context)
             read_at = partial(_past_view, past, replica, context, rules)
             view = await _nearest_view(read_at, request.at_version, request.nearest)
         else:
             view = present_view(replica, context, rules)
+            if has_new_default:
+                view = await _with_new_default(view.copy(), replica, context.preamble, rules)
         view.format, view.has_segments = request.format, request.has_segments
         view.model = request.model_family or request.model
         stored = view.preamble.sizes
@@ -302,7 +307,7 @@ class WindowReads(Operations):
             budget_tokens = budget_tokens or view.meta.config.token_budget
         if request.at_version is not None:
             return (await fitted(view, budget_tokens, None))[0] if is_fitted else view
-        if is_fitted or replica.machine.follows_newer_policy(context):
+        if is_fitted or has_new_default or replica.machine.follows_newer_policy(context):
             view, fitting = await fitted(view, budget_tokens, entry.fitted.fitting)
             entry.fitted = Fitted(fitting, items_bytes(view.stored))
         elif entry.fitted.fitting is not None:
@@ -357,6 +362,20 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
         sealed_count=context.sealed_count,
         needs_refill=machine.needs_refill(context),
     )
+
+
+async def _with_new_default(
+    view: WindowView, replica: Replica, own: Preamble, rules: Rules
+) -> WindowView:
+    """Apply a new default policy to the copy `view`. The context adopts it with its next write."""
+    machine, meta = replica.machine, view.meta
+    meta.config = config = followed_config(meta.config, machine.policies)
+    policy = machine.policies.get(config.policy.ref or "")
+    inherited = policy.record.preamble if policy else NO_PREAMBLE
+    preamble = own.over(replace(inherited, sizes=await count_preamble(inherited, config.tokenizer)))
+    adopt_preamble(meta, preamble)
+    plan = machine.build_plan(config, messages_budget(meta), replica.rules_in_force(rules))
+    return replace(view, preamble=preamble, plan=plan)
 
 
 async def _nearest_view(
@@ -553,10 +572,10 @@ def _check_files(size: int) -> None:
 def _stamp(replica: Replica, context: Context, budget_tokens: int | None) -> object:
     """All that the present window depends on, besides format and model. The generation is that of
     the context's named policy; 0 if it has none."""
-    meta = context.meta
-    policy = replica.machine.policies.get(meta.config.policy.ref or "")
-    generation = 0 if policy is None else policy.record.generation
-    return meta.incarnation, meta.revision, generation, budget_tokens
+    meta, policies = context.meta, replica.machine.policies
+    name = followed_spec(meta.config, policies).ref or ""
+    generation = policies[name].record.generation if name in policies else 0
+    return meta.incarnation, meta.revision, name, generation, budget_tokens
 
 
 def _has_tag(if_none_match: str, tag: str) -> bool:

@@ -484,6 +484,8 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     recall: Recall | None = None
     retention_since_ms: int = 0
     """When `retention` or `default` was last changed; 0 for a policy of 0.2."""
+    default_until_ms: int = 0
+    """When `default` was last turned off; 0 if never."""
 
     @property
     def size_bytes(self) -> int:

@@ -109,6 +109,11 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     """None for a context of 0.2, which copied its policy's values as if they were its own."""
 
     @property
+    def follows_default(self) -> bool:
+        """Whether it names no policy, and so follows whichever policy is the default."""
+        return self.sources is not None and not self.sources.names_policy
+
+    @property
     def own_budget(self) -> int | None:
         """The budget that a request has set, if any."""
         if self.sources is not None:

@@ -235,11 +235,41 @@ def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
 
 def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
     """Return the policy that a context has named, or else the present default policy."""
-    if config.sources is None or config.sources.names_policy:
+    if not config.follows_default:
         return config.policy
     default, old = _default_spec(None, policies), policies.get(config.policy.ref or "")
     # As for those that name it, deleting a policy does not change the windows of live chats.
     return config.policy if default.ref is None and old and old.record.deleted else default
+
+
+def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
+    """Return `config` with the policy that it follows now, and with that policy's values."""
+    return with_policy(replace(config, policy=followed_spec(config, policies)), policies)
+
+
+def retaining_policy(
+    config: Config, created_at_ms: int, policies: dict[str, Policy]
+) -> PolicyRecord | None:
+    """Return the policy that decides how long a context is kept, if any. It may be deleted."""
+    if policy := policies.get(followed_spec(config, policies).ref or ""):
+        return policy.record
+    # A chat that was idle for the whole life of a default policy has never stored its name.
+    records = [each.record for each in policies.values()] if config.follows_default else []
+    deleted = [each for each in records if each.default and each.updated_at_ms > created_at_ms]
+    return max(deleted, key=lambda each: (each.updated_at_ms, each.name), default=None)
+
+
+def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
+    """Return when a change of policies last gave a context another retention, or 0."""
+    if not config.follows_default:
+        named = policies.get(config.policy.ref or "")
+        return named.record.retention_since_ms if named else 0
+    changes = [0]
+    for record in (each.record for each in policies.values()):
+        changes.append(record.default_until_ms)
+        if record.default:
+            changes.append(record.updated_at_ms if record.deleted else record.retention_since_ms)
+    return max(changes)
 
 
 def _ratios(
@@ -335,7 +365,7 @@ def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]
     )
     if config.sources is None:
         return _checked(config, policies)
-    config = with_policy(replace(config, policy=followed_spec(config, policies)), policies)
+    config = followed_config(config, policies)
     if config.sources and (command.trigger_ratio or command.target_ratio):
         _checked(replace(config, target_ratio=config.sources.target_ratio), policies)
     return config

@@ -35,6 +35,8 @@ from context_node.state.shard.policies import (
     followed_spec,
     policy_preamble,
     recall_for,
+    retaining_policy,
+    retention_changed_ms,
     strategy_for,
     with_policy,
 )
@@ -276,8 +278,12 @@ class ShardState:
     def needs_settings(self, context: Context) -> bool:
         """Whether the leader has to put the context's settings in force again, before a call uses
         it: for a refill, or because another policy has become the default."""
+        return self.has_new_default(context) or self.needs_refill(context)
+
+    def has_new_default(self, context: Context) -> bool:
+        """Whether the context follows the default policy, and that is now another one."""
         config = context.meta.config
-        return followed_spec(config, self.policies) != config.policy or self.needs_refill(context)
+        return followed_spec(config, self.policies) != config.policy
 
     def build_plan(self, config: Config, budget: int, rules: Rules) -> Plan:
         """The plan for a configuration. `budget` is what it leaves for messages."""
@@ -423,32 +429,34 @@ class ShardState:
     def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
         """When a context is purged unless it gets a write; None if never.
 
-        Only the leader that proposes a purge heeds that a policy is deleted. A replica that
-        `is_applying` one does not, so that it agrees with the replicas of 0.2."""
-        own, default = meta.config.retention, self.retention.default
-        policy = (
-            None if own else self.policies.get(followed_spec(meta.config, self.policies).ref or "")
-        )
-        duration_ms = retention_ms(own or (policy and policy.record.retention) or default)
-        if policy and policy.record.deleted and not is_applying:
+        The leader that proposes a purge is more careful than a replica that `is_applying` one,
+        because that replica must agree with those of 0.2."""
+        own, is_old = meta.overridden or meta.config, meta.config.sources is None
+        if is_old and is_applying:
+            return self._expiry_ms(meta, meta.config, heeds_deletion=False)
+        expiry_ms = self._expiry_ms(meta, own)
+        # The policy that one call names may keep a chat for longer, but never purges it sooner.
+        if expiry_ms and meta.overridden and (is_old or meta.config.policy.ref):
+            of_call_ms = self._expiry_ms(meta, meta.config)
+            return of_call_ms and max(expiry_ms, of_call_ms)
+        return expiry_ms
+
+    def _expiry_ms(
+        self, meta: ContextMeta, config: Config, *, heeds_deletion: bool = True
+    ) -> int | None:
+        own, default = config.retention, self.retention.default
+        policy = None if own else retaining_policy(config, meta.created_at_ms, self.policies)
+        duration_ms = retention_ms(own or (policy and policy.retention) or default)
+        if policy and policy.deleted and heeds_deletion:
             # Only the cluster's retention is left, but a deletion must not purge anything sooner.
             cluster_ms = retention_ms(default)
             duration_ms = duration_ms and cluster_ms and max(duration_ms, cluster_ms)
         if duration_ms is None:
             return None
+        changed_ms = 0 if own else retention_changed_ms(config, self.policies)
+        grace_ms = changed_ms + HOLD_MS if changed_ms > meta.created_at_ms else 0
         held_ms = self.retention.held_until_ms(duration_ms)
-        return max(meta.updated_at_ms + duration_ms, held_ms, 0 if own else self._grace_ms(meta))
-
-    def _grace_ms(self, meta: ContextMeta) -> int:
-        """A day after a policy last changed which retention applies to this context; else 0."""
-        config, changes = meta.config, [0]
-        follows_default = config.sources is not None and not config.sources.names_policy
-        for policy in self.policies.values():
-            record = policy.record
-            if record.name == config.policy.ref or (follows_default and record.default):
-                is_replaced = follows_default and record.deleted
-                changes.append(record.updated_at_ms if is_replaced else record.retention_since_ms)
-        return max(changes) + HOLD_MS if max(changes) > meta.created_at_ms else 0
+        return max(meta.updated_at_ms + duration_ms, held_ms, grace_ms)
 
     def has_expired(self, meta: ContextMeta, now_ms: int, *, is_applying: bool = False) -> bool:
         """Whether a context's retention has ended at the leader's time `now_ms`."""
