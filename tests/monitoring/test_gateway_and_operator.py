@@ -7,27 +7,29 @@ import asyncio
 import json
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 from urllib.parse import urlsplit
 
+import httpx
 import msgspec
 import pytest
 
 from context_operator.manager import Manager
 from context_operator.process import serve
-from context_operator.reconciler import OperatorEnvironment
 from context_operator.resources import context_key, dashboard, monitors
 from context_operator.resources.spec import parse_cluster
 from support.gateway.gateways import Gateway, recordings, running_gateway, user
 from support.gateway.model_server import Model, running_model
 from support.kubernetes.emulated_kubernetes import EmulatedKubernetes
-from support.kubernetes.operator_runner import DirectClient
+from support.kubernetes.operator_runner import DirectClient, Operator
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.monitoring.grafana import Dashboard, Tile
+from support.monitoring.grafana import PLAIN, Dashboard, Tile
 from support.monitoring.prometheus import SYMPTOMS, Prometheus, prometheus, with_short_rates
 from support.nodes.processes import running_node
 
@@ -37,13 +39,18 @@ NOW = "2030-01-01T00:00:00Z"
 RESOURCE: dict[str, Any] = {
     "kind": "ContextCluster",
     "metadata": {"name": "demo", "namespace": "apps", "uid": "u"},
-    "spec": {"replicas": 1, "gateway": {"upstream": "http://model"}},
+    "spec": {
+        "replicas": 1,
+        "gateway": {"upstream": "http://model"},
+        "monitoring": {"alertLabels": {"team": "ai"}},  # marks the alerts of the operator's rules
+    },
 }
 CLUSTER = parse_cluster(RESOURCE)
 OVERVIEW = Path(__file__).resolve().parents[2] / "helm/contextstore/dashboards/overview.json"
 CHAT = [user("Hi"), {"role": "assistant", "content": "Hello"}, user("Go on")]
 IGNORED = SYMPTOMS | {"ContextStoreDiskLow", "ContextStoreDiskSlow"}
-HEALTHY = ("Healthy", "green")
+HEALTHY = ("Healthy", PLAIN)
+WELL = {"Health": HEALTHY, "Gateway": HEALTHY, "Operator": HEALTHY, "Stalled": ("None", PLAIN)}
 
 
 def issued(name: str, generation: int = 1, storage: str = "1Gi") -> tuple[str, str]:
@@ -65,22 +72,26 @@ def write_keys(file: Path, *more: tuple[str, str]) -> None:
 
 
 @contextmanager
-def running_operator(port: int) -> Iterator[None]:
-    """Its reconciles and its metrics, in a thread."""
+def running_operator(port: int, changes: SimpleQueue[dict[str, Any]]) -> Iterator[None]:
+    """Its reconciles and its metrics, in a thread. `changes` has resources to apply."""
     is_over = threading.Event()
 
     async def run() -> None:
         kubernetes = EmulatedKubernetes()
-        kubernetes.put(RESOURCE)
-        clock, kube = asyncio.get_running_loop().time, DirectClient(kubernetes)
-        environment = OperatorEnvironment(
-            kube, "image:1", 1, clock, lambda: NOW, lambda _point: asyncio.sleep(0), None
-        )
-        manager = Manager(environment, None)
-        server, task = await serve(manager, "127.0.0.1", port), asyncio.create_task(manager.run())
-        await asyncio.to_thread(is_over.wait)
-        task.cancel()
-        await asyncio.gather(task, server.cleanup(), return_exceptions=True)
+        kubernetes.put({**deepcopy(RESOURCE), "spec": {"replicas": 1}})  # It emulates no gateways.
+        async with AsyncExitStack() as stack:
+            operator = Operator(kubernetes, DirectClient(kubernetes), stack)
+            manager = Manager(operator.environment, None)
+            server = await serve(manager, "127.0.0.1", port)
+            task = asyncio.create_task(manager.run())
+            while not await asyncio.to_thread(is_over.wait, 0.2):
+                while not changes.empty():
+                    kubernetes.put(changes.get())
+                await operator.cluster.settle()
+                operator.seconds += 10  # A cluster counts as stalled only after minutes.
+                manager.wake_for_policy("apps", "demo")
+            task.cancel()
+            await asyncio.gather(task, server.cleanup(), return_exceptions=True)
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))
     thread.start()
@@ -100,6 +111,7 @@ class World:
     operator_port: int = field(default_factory=free_port)
     gateway_life: ExitStack = field(default_factory=ExitStack)
     operator_life: ExitStack = field(default_factory=ExitStack)
+    changes: SimpleQueue[dict[str, Any]] = field(default_factory=SimpleQueue)
     gateway: Gateway = field(init=False)
     source: Prometheus = field(init=False)
 
@@ -109,7 +121,11 @@ class World:
         self.gateway = self.gateway_life.enter_context(running)
 
     def start_operator(self) -> None:
-        self.operator_life.enter_context(running_operator(self.operator_port))
+        self.operator_life.enter_context(running_operator(self.operator_port, self.changes))
+
+    def apply(self, kind: str, name: str, **spec: Any) -> None:
+        metadata = {"name": name, "namespace": "apps"}
+        self.changes.put({"kind": kind, "metadata": metadata, "spec": spec})
 
     def chat(self, key: str = ACME[0]) -> int:
         body, headers = {"model": "chat", "messages": CHAT}, {"Authorization": f"Bearer {key}"}
@@ -118,18 +134,21 @@ class World:
     def boards(self) -> list[Dashboard]:
         """That of the cluster, and that of the chart with the cluster chosen."""
         texts = [*dashboard.config_map(CLUSTER)["data"].values(), OVERVIEW.read_text("utf-8")]
-        chosen = {"job": "apps/demo", "namespace": "apps", "context_cluster": "demo"}
-        return [Dashboard(json.loads(with_short_rates(one)), self.source, chosen) for one in texts]
+        boards = [json.loads(with_short_rates(one)) for one in texts]
+        return [Dashboard.as_opened(self.source, one, "apps/demo") for one in boards]
 
     def number(self, query: str) -> float:
         return sum(float(one["value"][1]) for one in self.source.query(query))
 
     def expect(
-        self, alert: str = "", traffic: Callable[[], object] = tuple, **tiles: tuple[str, str]
+        self,
+        alert: str = "",
+        traffic: Callable[[], object] = tuple,
+        **tiles: tuple[str | None, str],
     ) -> None:
         """Wait until only this alert fires, in the rules of the documentation and of the operator,
         and the tiles have this text and colour. Without `tiles`, all is well."""
-        tiles = tiles or dict.fromkeys(("Health", "Gateway", "Operator"), HEALTHY)
+        tiles = tiles or WELL
         alerts = {(f"ContextStore{alert}", is_own) for is_own in (False, True) if alert}
         boards, wanted = self.boards(), (alerts, [tiles, tiles])
         seen: object = None
@@ -139,7 +158,7 @@ class World:
             traffic()
             firing = [one for one in self.source.alerts() if one["alertname"] not in IGNORED]
             shown = [{title: look(board, title) for title in tiles} for board in boards]
-            seen = {(one["alertname"], "context_cluster" in one) for one in firing}, shown
+            seen = {(one["alertname"], "team" in one) for one in firing}, shown
             return seen == wanted
 
         try:
@@ -173,12 +192,15 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     with (
         running_node(folder / "data", "--shards", "1", "--api-keys-file", str(keys)) as node,
         running_model() as model,
+        pytest.MonkeyPatch.context() as patch,
     ):
+        patch.setattr("context_operator.manager.SCAN_S", 0.5)
         world, port = World(keys, node.url, model), urlsplit(node.url).port or 0
         gateways = monitors.gateway_monitor(CLUSTER, is_tls=False)
         jobs = [
             job("contextstore-gateway", world.gateway_port, contextstore="gateway"),
-            job("contextstore-operator", world.operator_port),
+            # The chart's PodMonitor gives it the namespace of its pod, not that of the cluster.
+            job("contextstore-operator", world.operator_port, namespace="ops", pod="operator-x"),
             pod_job(monitors.pod_monitor(CLUSTER), port, "demo-0"),
             pod_job(gateways, world.gateway_port, "demo-gateway-7f-x"),
         ]
@@ -187,6 +209,8 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         with server as world.source, world.gateway_life, world.operator_life:
             world.start_operator()
             world.start_gateway()
+            ready = 'contextstore_ready{job="apps/demo"}'
+            wait_until(lambda: world.number(ready), "the first scrape", 60, 0.2)
             world.expect()
             yield world
 
@@ -261,6 +285,59 @@ def test_a_cluster_without_its_operator_gets_an_alert(world: World) -> None:
     finally:
         world.start_operator()
     world.expect()
+
+
+def expect_stalled(world: World, kind: str, name: str) -> None:
+    world.expect("ResourceStalled", Health=("Degraded", "orange"), Stalled=(None, "red"))
+    firing = [one for one in world.source.alerts() if one["alertname"].endswith("ResourceStalled")]
+    assert {(one["kind"], one["name"]) for one in firing} == {(kind, name)}
+    assert [board.value("Stalled") for board in world.boards()] == [Tile(1, None, "red")] * 2
+
+
+def test_a_stalled_cluster_gets_an_alert_and_a_red_tile(world: World) -> None:
+    world.apply("ContextCluster", "demo", defaults={"policyRef": {"name": "suport"}})
+    try:
+        expect_stalled(world, "ContextCluster", "demo")
+    finally:
+        world.apply("ContextCluster", "demo", defaults={"policyRef": None})
+    world.expect()
+
+
+def test_a_rejected_policy_gets_an_alert_and_a_red_tile(world: World) -> None:
+    policy = {"clusterRef": {"name": "demo"}, "strategy": "last_n"}
+    world.apply("ContextPolicy", "support", **policy, config={"limit": 0})
+    try:
+        expect_stalled(world, "ContextPolicy", "support")
+    finally:
+        world.apply("ContextPolicy", "support", config={"limit": 10})
+    world.expect()
+
+
+def test_an_answer_is_drawn_while_it_is_live_and_then_by_its_ending(world: World) -> None:
+    def save(**fields: object) -> None:
+        httpx.post(
+            f"{world.node_url}/v1/contexts/acme:live/messages?create=true",
+            json={"message": {"id": "a", "role": "assistant", "content": "It is", **fields}},
+            headers={"Authorization": f"Bearer {ACME[0]}"},
+            timeout=60,
+        ).raise_for_status()
+
+    def is_drawn_live() -> bool:
+        save(open=True, metadata={"unfinished": True, "lease": "writer"})  # renews the lease
+        return board.value("Live answers") == [1]
+
+    board = world.boards()[0]
+    (target,) = board.panel("Endings of answers")["targets"]
+    endings = target["expr"].replace("$__rate_interval", "4m") + " > 0"
+
+    def drawn_endings() -> set[str]:
+        return {one["metric"]["ending"] for one in world.source.query(endings)}
+
+    wait_until(is_drawn_live, "a live answer", 60, 0.5)
+    assert "stopped" not in drawn_endings()
+    save(metadata={"ending": "stopped"})
+    wait_until(lambda: "stopped" in drawn_endings(), "its ending", 60, 0.2)
+    wait_until(lambda: board.value("Live answers") == [0], "no live answer", 60, 0.2)
 
 
 def test_a_context_key_has_its_name_and_keeps_its_series_through_a_rotation(world: World) -> None:

@@ -29,7 +29,7 @@ from support.nodes.processes import run_command, running_node
 
 KEY, WRONG = "the-key-of-the-models", "not-the-password"
 SERVICES = ("Archive", "Files", "Embeddings", "Summaries")
-TILES = ("Archive", "Bucket of files", "Embeddings", "Summaries and webhooks")
+TILES = ("Archive", "Bucket of files", "Embeddings", "Summaries")
 SPEC = {
     "archive": {"postgres": {"secretRef": {"name": "pg"}}},
     "files": {"objectStorage": {"url": "s3://files"}},

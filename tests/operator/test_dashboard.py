@@ -13,12 +13,12 @@ from context_operator.resources import alerts, dashboard, monitors
 from context_operator.resources.schedules import backup_age_s_max
 from context_operator.resources.spec import parse_cluster
 from support.machine.project_tools import TOOLS, tool
-from support.monitoring.grafana import GREY, all_panels, rate_interval_s, show
+from support.monitoring.grafana import GREY, PLAIN, all_panels, rate_interval_s, show
 from support.monitoring.prometheus import documented_config
 
 ROOT = Path(__file__).resolve().parents[2]
 SHOWN = json.loads((ROOT / "helm/contextstore/dashboards/overview.json").read_text("utf-8"))
-TILES = {panel["title"]: panel for panel in SHOWN["panels"] if panel["type"] == "stat"}
+TILES = {panel["title"]: panel for panel in all_panels(SHOWN) if panel["type"] == "stat"}
 HOUR = 3600
 
 
@@ -92,11 +92,23 @@ def test_what_is_bad_is_red_and_what_is_unknown_is_grey() -> None:
     def colours(title: str, *values: float) -> list[str]:
         return [show(TILES[title], value).colour for value in values]
 
-    assert colours("Health", *range(6)) == ["green", "orange", *["red"] * 4]
-    assert colours("Disk", 0.5, 0.8, 0.9) == ["green", "orange", "red"]
-    assert colours("Backups", -1, 0, 1) == ["orange", "green", "red"]
+    assert colours("Health", *range(6)) == [PLAIN, "orange", *["red"] * 4]
+    assert colours("Disk", 0.5, 0.8, 0.9) == [PLAIN, "orange", "red"]
+    assert colours("Backups", -1, 0, 1) == ["orange", PLAIN, "red"]
     assert {show(panel, None).colour for panel in TILES.values()} == {GREY}
     assert all(panel["targets"][0]["instant"] for panel in TILES.values())
+
+
+def test_the_dashboard_opens_with_one_row_of_tiles() -> None:
+    assert {one["gridPos"]["y"] for one in SHOWN["panels"] if one["type"] == "stat"} == {0}
+
+
+def test_every_title_fits_on_a_laptop() -> None:
+    """A screen of 1280 pixels, less Grafana's menu. The frame is the padding and two icons."""
+    column_px, frame_px, letter_px = 39, 90, 8
+    for panel in all_panels(SHOWN):
+        room_px = panel["gridPos"]["w"] * column_px - frame_px
+        assert len(panel["title"]) * letter_px <= room_px, panel["title"]
 
 
 def test_no_graph_invents_a_value_and_no_query_guesses_the_name_of_a_job() -> None:

@@ -2,7 +2,7 @@
 
     shown = build(has_operator=True)  # as JSON values
 
-`first_screen` has the tiles, `details` the folded rows, and `panels` the two kinds of panels.
+`first_screen` has the tiles, `details` the folded graphs, and `panels` the two kinds of panels.
 `make generate` writes the result for the documentation, the chart and the operator.
 """
 
@@ -50,6 +50,10 @@ def build(*, has_operator: bool) -> dict[str, Any]:
         for position, panel in enumerate(line):
             # The widths add up to a full line.
             board.with_panel(panel.id(next(numbers)).span((COLUMNS + position) // len(line)))
+    status = Row("Status").id(next(numbers))
+    for tile in first_screen.status(has_operator=has_operator):
+        status.with_panel(tile.id(next(numbers)).span(COLUMNS // 4))
+    board.with_row(status)
     for title, graphs in details.rows(has_operator=has_operator):
         row = Row(title).id(next(numbers))
         for graph in graphs:

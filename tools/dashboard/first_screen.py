@@ -1,5 +1,4 @@
-"""The first screen: is the cluster healthy, how fast and how full is it, when was its last backup,
-and what does it hold?"""
+"""The first screen, which shows whether a person is needed, and the tiles of the row "Status"."""
 
 from grafana_foundation_sdk.builders import stat, timeseries
 
@@ -19,10 +18,9 @@ from context_operator.resources.dashboard import (
     OPERATOR,
 )
 from dashboard.panels import (
-    BLUE,
-    GREEN,
     NOW,
     ORANGE,
+    PLAIN,
     RED,
     Line,
     graph,
@@ -37,22 +35,32 @@ from dashboard.panels import (
 NONE = -1
 """The value of a tile whose question has no answer, such as the latency without requests."""
 
-IDLE = {NONE: ("No requests", BLUE)}
+IDLE = {NONE: ("No requests", PLAIN)}
 NEVER = {NONE: ("Never", ORANGE)}
 
+REQUESTS = rate("http_requests_total", "", API, NOW)
+BACKUP_AGE = f"clamp_min(time() - max({series('last_backup_timestamp_seconds')}), 0)"
 FAULTS = gateway_faults(GATEWAYS)
 GATEWAY_DOWN = f"{HAS_GATEWAY} unless on () contextstore_gateway_store_up{{{GATEWAYS}}} == 1"
 GATEWAY_FAILS = f"{FAULTS.model} or {FAULTS.requests}"
+RESOURCES = f"contextstore_operator_condition{{{OPERATOR}}}"
+STALLED = (
+    f"group by (kind, name) (contextstore_operator_condition{{{OPERATOR},"
+    'type="Stalled",status="True",kind!="ContextBackup"})'
+)
+"""As in the alert. A failed backup stays stalled for ever, and backups have their own tile."""
 
 
 def lines(*, has_operator: bool) -> list[list[stat.Panel | timeseries.Panel]]:
-    """The panels, line by line."""
-    return [
-        [*_health(), _gateway(), *_speed()],
-        [*_use(), *_backups(), *([_operator()] if has_operator else [])],
-        [*_services(), *_contents()],
-        [*_graphs()],
-    ]
+    """The panels, line by line. Six tiles with short titles are all that fits on a laptop."""
+    stalled = [_stalled()] if has_operator else []
+    return [[*_health(), *stalled, _errors(), _disk(), _backups()], [*_graphs()], [*_answers()]]
+
+
+def status(*, has_operator: bool) -> list[stat.Panel]:
+    """The tiles of the first folded row."""
+    operator = [_operator()] if has_operator else []
+    return [*_services(), _gateway(), *operator, *_copies(), *_speed(), *_use(), *_contents()]
 
 
 def _health() -> list[stat.Panel]:
@@ -63,6 +71,7 @@ def _health() -> list[stat.Panel]:
         f"{series('shards_under_replicated')} > 0",
         f"{series('service_healthy')} == 0",
         FAULTS.recordings,
+        STALLED,
         f"({operator_down(OPERATOR)})",
     )
     ready, known = f"(sum({series('ready')}) or vector(0))", series("cluster_nodes")
@@ -77,11 +86,11 @@ def _health() -> list[stat.Panel]:
     return [
         tile(
             "Health",
-            "Degraded: it serves, but see Conditions and the other tiles. Quorum lost: some"
+            "Degraded: it serves, but see Conditions and the row Status. Quorum lost: some"
             " shards take no writes. Down: no node is ready, or Prometheus reaches none.",
             f"{while_serving(state)} or vector(3)",
             names={
-                0: ("Healthy", GREEN),
+                0: ("Healthy", PLAIN),
                 1: ("Degraded", ORANGE),
                 2: ("Quorum lost", RED),
                 3: ("Down", RED),
@@ -90,20 +99,58 @@ def _health() -> list[stat.Panel]:
             },
         ),
         tile(
-            "Nodes ready",
+            "Nodes",
             "Nodes that serve requests, of all members of the cluster.",
             f'{ready} * on () group_left (ready) count_values("ready", {ready})'
             f' * on () group_left (members) count_values("members", {members})',
-            colours={0: RED, 1: BLUE},
+            colours={0: RED, 1: PLAIN},
             text="{{ready}} of {{members}}",
         ),
-        tile(
-            "Under-replicated shards",
-            "Their missing replicas are unreachable, or are being copied.",
-            while_serving(f"max({series('shards_under_replicated')})"),
-            colours={0: GREEN, 1: ORANGE},
-        ),
     ]
+
+
+def _stalled() -> stat.Panel:
+    # It has a value while no node serves, because a stalled cluster may have no nodes.
+    return tile(
+        "Stalled",
+        "Resources that need a person: the cluster, its policies and its keys. Conditions names"
+        " them, and `kubectl describe` gives the reason. Not scraped: the operator is down, or"
+        " metrics.podMonitor is not set in the chart.",
+        f"count({STALLED}) or 0 * group({RESOURCES}) or vector({NONE})",
+        colours={1: RED},
+        names={NONE: ("Not scraped", ORANGE), 0: ("None", PLAIN)},
+    )
+
+
+def _errors() -> stat.Panel:
+    errors = rate("http_requests_total", "", f'{API},status="5xx"', NOW)
+    return tile(
+        "Errors",
+        "The share of the apps' requests with a status of 5xx, in the last 5 minutes.",
+        while_serving(f"{errors} / ({REQUESTS} > 0) or vector({NONE})"),
+        "percentunit",
+        {0: PLAIN, 0.01: ORANGE, ERROR_SHARE_MAX: RED},
+        IDLE,
+    )
+
+
+def _disk() -> stat.Panel:
+    return tile(
+        "Disk",
+        "Used space of the fullest disk.",
+        while_serving(f"max(1 - {series('disk_free_bytes')} / {series('disk_size_bytes')})"),
+        "percentunit",
+        {0: PLAIN, 0.75: ORANGE, 0.85: RED},
+    )
+
+
+def _backups() -> stat.Panel:
+    return tile(
+        "Backups",
+        "Overdue: the last one is older than the schedule allows, or than 26 hours.",
+        while_serving(f"{BACKUP_AGE} > bool {BACKUP_AGE_MAX} or vector({NONE})"),
+        names={**NEVER, 0: ("On time", PLAIN), 1: ("Overdue", RED)},
+    )
 
 
 def _gateway() -> stat.Panel:
@@ -116,8 +163,8 @@ def _gateway() -> stat.Panel:
             f" or 0 * {HAS_GATEWAY} or vector({NONE})"
         ),
         names={
-            NONE: ("Not configured", BLUE),
-            0: ("Healthy", GREEN),
+            NONE: ("Not configured", PLAIN),
+            0: ("Healthy", PLAIN),
             1: ("Not recording", ORANGE),
             2: ("Failing", RED),
             3: ("Down", RED),
@@ -134,34 +181,24 @@ def _operator() -> stat.Panel:
             f" or 0 * group(contextstore_operator_cluster_reconciled{{{OPERATOR}}})"
             f" or vector({NONE})"
         ),
-        names={NONE: ("Not scraped", ORANGE), 0: ("Healthy", GREEN), 1: ("Down", RED)},
+        names={NONE: ("Not scraped", ORANGE), 0: ("Healthy", PLAIN), 1: ("Down", RED)},
     )
 
 
 def _speed() -> list[stat.Panel]:
-    requests = rate("http_requests_total", "", API, NOW)
-    errors = rate("http_requests_total", "", f'{API},status="5xx"', NOW)
     return [
         tile(
             "Requests",
             "Of apps, in the last 5 minutes. Without probes, scrapes and administration.",
-            while_serving(requests),
+            while_serving(REQUESTS),
             "reqps",
-        ),
-        tile(
-            "Errors",
-            "The share of those requests with a status of 5xx.",
-            while_serving(f"{errors} / ({requests} > 0) or vector({NONE})"),
-            "percentunit",
-            {0: GREEN, 0.01: ORANGE, ERROR_SHARE_MAX: RED},
-            IDLE,
         ),
         tile(
             "Latency p99",
             "Of those requests, without streams and exports.",
             while_serving(f"{latency(0.99, over=NOW)} or vector({NONE})"),
             "s",
-            {0: GREEN, 0.25: ORANGE, LATENCY_S_MAX: RED},
+            {0: PLAIN, 0.25: ORANGE, LATENCY_S_MAX: RED},
             IDLE,
         ),
     ]
@@ -171,18 +208,11 @@ def _use() -> list[stat.Panel]:
     memory = f"process_resident_memory_bytes{{{CHOSEN}}} / {series('memory_limit_bytes')}"
     return [
         tile(
-            "Disk",
-            "Used space of the fullest disk.",
-            while_serving(f"max(1 - {series('disk_free_bytes')} / {series('disk_size_bytes')})"),
-            "percentunit",
-            {0: GREEN, 0.75: ORANGE, 0.85: RED},
-        ),
-        tile(
             "Memory",
             "Of the fullest node, as a share of its limit. Caches fill up to about 90 %.",
             while_serving(f"max({memory})"),
             "percentunit",
-            {0: GREEN, 0.9: ORANGE, 0.95: RED},
+            {0: PLAIN, 0.9: ORANGE, 0.95: RED},
         ),
         tile(
             "CPU",
@@ -192,7 +222,7 @@ def _use() -> list[stat.Panel]:
                 f" and on (instance) {series('ready')})"
             ),
             "percentunit",
-            {0: GREEN, 0.7: ORANGE, 0.9: RED},
+            {0: PLAIN, 0.7: ORANGE, 0.9: RED},
         ),
         tile(
             "Data size",
@@ -203,21 +233,20 @@ def _use() -> list[stat.Panel]:
     ]
 
 
-def _backups() -> list[stat.Panel]:
-    age = f"clamp_min(time() - max({series('last_backup_timestamp_seconds')}), 0)"
+def _copies() -> list[stat.Panel]:
     return [
+        tile(
+            "Under-replicated",
+            "Shards whose missing replicas are unreachable, or are being copied.",
+            while_serving(f"max({series('shards_under_replicated')})"),
+            colours={0: PLAIN, 1: ORANGE},
+        ),
         tile(
             "Last backup",
             "Time since the newest complete backup began.",
-            while_serving(f"{age} or vector({NONE})"),
+            while_serving(f"{BACKUP_AGE} or vector({NONE})"),
             "dtdurations",
             names=NEVER,
-        ),
-        tile(
-            "Backups",
-            "Overdue: the last one is older than the schedule allows, or than 26 hours.",
-            while_serving(f"{age} > bool {BACKUP_AGE_MAX} or vector({NONE})"),
-            names={**NEVER, 0: ("On time", GREEN), 1: ("Overdue", RED)},
         ),
     ]
 
@@ -227,7 +256,7 @@ def _services() -> list[stat.Panel]:
         OutsideService.FILES: "Bucket of files",
         OutsideService.ARCHIVE: "Archive",
         OutsideService.EMBEDDINGS: "Embeddings",
-        OutsideService.SUMMARIES: "Summaries and webhooks",
+        OutsideService.SUMMARIES: "Summaries",
     }
     healthy = {one: series("service_healthy", f'service="{one}"') for one in OutsideService}
     return [
@@ -236,7 +265,7 @@ def _services() -> list[stat.Panel]:
             "An outside service. It fails if it does so for any node."
             " `contextstore cluster status` gives the reason.",
             while_serving(f"min({healthy[service]}) or vector({NONE})"),
-            names={NONE: ("Not configured", BLUE), 0: ("Failing", RED), 1: ("Healthy", GREEN)},
+            names={NONE: ("Not configured", PLAIN), 0: ("Failing", RED), 1: ("Healthy", PLAIN)},
         )
         for service, title in titles.items()
     ]
@@ -255,15 +284,15 @@ def _contents() -> list[stat.Panel]:
             while_serving(total("shard_messages")),
         ),
         tile(
-            "Tokens saved by compaction",
+            "Saved tokens",
             "The tokens of those histories, less those of their windows.",
             while_serving(total("shard_saved_tokens")),
         ),
         tile(
-            "Windows over budget",
-            "What must stay in them exceeds their budget. A model may refuse them.",
+            "Over budget",
+            "Windows in which what must stay exceeds the budget. A model may refuse them.",
             while_serving(total("shard_windows_over_budget")),
-            colours={0: GREEN, 1: ORANGE},
+            colours={0: PLAIN, 1: ORANGE},
         ),
     ]
 
@@ -273,10 +302,12 @@ def _graphs() -> list[timeseries.Panel]:
     return [
         graph(
             "Conditions",
-            "1 for each condition of a node, by name. `contextstore cluster status` and /runbook"
-            " of each node say what to do.",
+            "1 for each condition of a node, failing service and stalled resource."
+            " `contextstore cluster status` and /runbook of each node say what to do.",
             "none",
             Line(conditions, "{{node}} {{condition}}", without="No conditions are reported"),
+            Line(f"group by (service) ({series('service_healthy')} == 0)", "{{service}} failing"),
+            Line(STALLED, "{{kind}} {{name}} stalled"),
             red_from=1,
         ),
         graph(
@@ -286,5 +317,22 @@ def _graphs() -> list[timeseries.Panel]:
             Line(latency(0.5), "p50", without="No requests"),
             Line(latency(0.99), "p99", without="No requests"),
             red_from=LATENCY_S_MAX,
+        ),
+    ]
+
+
+def _answers() -> list[timeseries.Panel]:
+    return [
+        graph(
+            "Live answers",
+            "Answers that models are writing now.",
+            "short",
+            Line(f"sum({series('live_answers')})", "live"),
+        ),
+        graph(
+            "Endings of answers",
+            "`length`: the model reached its output limit. `abandoned`: the writer disappeared.",
+            "ops",
+            Line(rate("answers_total", "ending"), "{{ending}}"),
         ),
     ]

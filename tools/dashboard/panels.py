@@ -19,8 +19,8 @@ from context_operator.resources.alerts import WINDOW
 from context_operator.resources.dashboard import CHOSEN
 
 SOURCE = styles.DataSourceRef(type_val="prometheus", uid="${datasource}")
-GREEN, ORANGE, RED, BLUE, GREY = "green", "orange", "red", "blue", "#808080"
-"""Blue is for values that are neither good nor bad, grey for unknown ones."""
+PLAIN, ORANGE, RED, GREY = "transparent", "orange", "red", "#808080"
+"""Only problems have a colour, so that they stand out. Grey is for unknown values."""
 
 NOW, OVER_TIME = WINDOW, "[$__rate_interval]"
 """The ranges of rates in tiles and in graphs."""
@@ -93,7 +93,7 @@ def tile(
         .reduce_options(common.ReduceDataOptions().calcs(["last"]))
         .unit(unit)
         .no_value("Unknown")
-        .thresholds(_thresholds(GREY, colours or {0: BLUE}))
+        .thresholds(_thresholds(GREY, colours or {0: PLAIN}))
         .mappings([models.ValueMap(results)] if results else [])
         .color_scheme(FieldColor().mode(models.FieldColorModeId.THRESHOLDS))
         .color_mode(styles.BigValueColorMode.BACKGROUND)
@@ -128,7 +128,7 @@ def graph(
             panel.no_value(line.without)
     if red_from is not None:
         area = common.GraphThresholdsStyleConfig().mode(styles.GraphThresholdsStyleMode.AREA)
-        panel.thresholds(_thresholds("transparent", {red_from: RED})).thresholds_style(area)
+        panel.thresholds(_thresholds(PLAIN, {red_from: RED})).thresholds_style(area)
     return panel
 
 

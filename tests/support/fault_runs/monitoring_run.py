@@ -16,7 +16,7 @@ from context_operator.resources import dashboard, monitors
 from context_operator.resources.spec import parse_cluster
 from support.api.cluster_calls import call
 from support.machine.waiting import wait_until
-from support.monitoring.grafana import GREY, Dashboard, Tile
+from support.monitoring.grafana import GREY, PLAIN, Dashboard, Tile
 from support.monitoring.prometheus import SYMPTOMS, Prometheus, prometheus
 from support.nodes.processes import SMALL, plain_cluster, run_command, running_node
 
@@ -37,7 +37,7 @@ FORMATS = {
 Wanted = Mapping[str, tuple[float | str | None, str | None]]
 """By tile: its value or the name of that, and its colour. None stands for any."""
 
-DOWN: Wanted = {"Health": ("Down", "red"), "Nodes ready": (0, "red")}
+DOWN: Wanted = {"Health": ("Down", "red"), "Nodes": (0, "red")}
 """With all nodes dead. The other tiles have no value."""
 
 WITHOUT_DATA = {
@@ -81,6 +81,7 @@ class Screen:
 
     def expect_down(self, title: str, alerts: set[str]) -> None:
         unknown = dict.fromkeys(self.shown.tiles(), ("Unknown", GREY))
+        unknown.pop("Stalled", None)  # It comes from the operator, not from the nodes.
         self.expect(title, {**unknown, **DOWN}, alerts)
 
     def expect_no_empty_panel(self) -> None:
@@ -105,17 +106,17 @@ def run(folder: Path, say: Callable[[str], None] = print) -> None:
         first = Screen(Dashboard.of_job(source, JOB), say)
         second = Screen(Dashboard(board, source, {}), say)
         well: Wanted = {
-            "Health": ("Healthy", "green"),
-            "Nodes ready": ("3 of 3", None),
-            "Under-replicated shards": (0, "green"),
+            "Health": ("Healthy", PLAIN),
+            "Nodes": ("3 of 3", None),
+            "Under-replicated": (0, PLAIN),
         }
         unused: Wanted = {
-            "Latency p99": ("No requests", "blue"),
+            "Latency p99": ("No requests", PLAIN),
             "Last backup": ("Never", "orange"),
             "Backups": ("Never", "orange"),
             "Contexts": (0, None),
             "CPU": (None, None),
-            "Gateway": ("Not configured", "blue"),
+            "Gateway": ("Not configured", PLAIN),
         }
         first.expect("New and unused", {**well, **unused}, set())
         first.expect_no_empty_panel()
@@ -128,10 +129,10 @@ def run(folder: Path, say: Callable[[str], None] = print) -> None:
         _open_stream(url).close()
         backup = run_command("backup", "create", str(folder / "backups"), "--url", url)
         assert backup.returncode == 0, backup.stderr
-        contents = {**contents, "Last backup": (None, "blue"), "Backups": ("On time", "green")}
+        contents = {**contents, "Last backup": (None, PLAIN), "Backups": ("On time", PLAIN)}
         used: Wanted = {
             **contents,
-            "Errors": (0, "green"),
+            "Errors": (0, PLAIN),
             "Latency p99": (None, None),
             "Data size": (None, None),
         }
@@ -141,9 +142,7 @@ def run(folder: Path, say: Callable[[str], None] = print) -> None:
         long = 'route=~".*/(stream|compactions|backup)"'
         assert source.query(f"contextstore_http_requests_total{{{long}}}")
         assert not source.query(f"contextstore_http_request_duration_seconds_count{{{long}}}")
-        second.expect(
-            "The second cluster", {**well, **unused, "Nodes ready": ("1 of 1", None)}, set()
-        )
+        second.expect("The second cluster", {**well, **unused, "Nodes": ("1 of 1", None)}, set())
         second.expect_no_empty_panel()
 
         nodes[1].kill()
@@ -151,8 +150,8 @@ def run(folder: Path, say: Callable[[str], None] = print) -> None:
         pods.write_text("[]")
         degraded: Wanted = {
             "Health": ("Degraded", "orange"),
-            "Nodes ready": ("2 of 3", None),
-            "Under-replicated shards": (4, "orange"),
+            "Nodes": ("2 of 3", None),
+            "Under-replicated": (4, "orange"),
         }
         pod_down = {f"Down of {POD_JOB}", "Down of demo in apps"}
         alerts = {f"NodeUnreachable of {JOB}", *pod_down}
@@ -202,8 +201,8 @@ def _fill(url: str) -> Wanted:
     return {
         "Contexts": (CONTEXTS, None),
         "Messages": (CONTEXTS * MESSAGES_EACH, None),
-        "Tokens saved by compaction": (saved, None),
-        "Windows over budget": (1, "orange"),
+        "Saved tokens": (saved, None),
+        "Over budget": (1, "orange"),
     }
 
 

@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -9,7 +10,7 @@ from typing import Any, NamedTuple
 
 from support.monitoring.prometheus import DOCS, Prometheus
 
-GREY = "#808080"
+PLAIN, GREY = "transparent", "#808080"
 SOURCE_INTERVAL_S = 15
 """The default of the data source's setting "Scrape interval"."""
 
@@ -64,13 +65,25 @@ class Dashboard:
         board = json.loads((DOCS / "prometheus/dashboard.json").read_text("utf-8"))
         return cls(board, source, {"job": job, "namespace": namespace, "context_cluster": ""})
 
+    @classmethod
+    def as_opened(cls, source: Prometheus, board: Mapping[str, Any], job: str) -> "Dashboard":
+        """With this job chosen. Each later variable has the first value that its query offers."""
+        chosen = {"job": job}
+        shown = cls(board, source, chosen)
+        for variable in board["templating"]["list"]:
+            if found := re.fullmatch(r"label_values\((.*), (\w+)\)", variable["query"]):
+                matching = {"match[]": shown._query({"expr": found[1]})}
+                offered = source.ask(f"label/{found[2]}/values", **matching)
+                assert chosen.setdefault(variable["name"], min(offered, default="")) in offered
+        return shown
+
     def panel(self, title: str) -> dict[str, Any]:
         return next(panel for panel in all_panels(self.board) if panel["title"] == title)
 
     def tiles(self) -> dict[str, Tile]:
         """The tiles by title."""
         found = {}
-        for panel in self.board["panels"]:
+        for panel in all_panels(self.board):
             if panel["type"] == "stat":
                 (target,) = panel["targets"]
                 values = self.series(target)
