@@ -86,6 +86,7 @@ nav:
       - Streams: api/streams.md
       - Exports and erasures: api/privacy.md
       - Keys, usage and health: api/node.md
+      - Clients for Go and Java: api/generated-clients.md
   - Reference:
       - Settings: reference/settings.md
       - Command line: reference/cli.md

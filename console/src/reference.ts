@@ -21,7 +21,11 @@ dark.addEventListener("change", paint);
 viewer.addEventListener("spec-loaded", () => {
   if (key.get()) viewer.setApiKey("apiKey", key.get());
 });
-const api = await (await fetch("/openapi.json")).json();
+const source = await (await fetch("/openapi.json")).text();
+// The document hides some unions from client generators. Readers should see them.
+const api = JSON.parse(source, (_name, value) =>
+  value?.["x-anyOf"] ? { description: value.description, anyOf: value["x-anyOf"] } : value,
+);
 if (viewer.getAttribute("allow-authentication") === "false") {
   for (const path of Object.values<Record<string, { security?: object[] }>>(api.paths)) {
     for (const operation of Object.values(path)) delete operation.security;
@@ -37,7 +41,8 @@ viewer.addEventListener("after-try", openSoon);
 /** Name all fields for screen readers, and let the keyboard scroll texts. The viewer does neither. */
 function open(root: ShadowRoot) {
   for (const field of root.querySelectorAll<HTMLElement>("[data-pname], textarea")) {
-    field.ariaLabel = field.dataset.pname ?? "Request body";
+    const input = field.shadowRoot?.querySelector("input") ?? field; // A list wraps its input.
+    input.ariaLabel = field.dataset.pname ?? "Request body";
   }
   for (const text of root.querySelectorAll("pre")) text.tabIndex = 0;
   for (const { shadowRoot } of root.querySelectorAll("api-request")) {

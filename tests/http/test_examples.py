@@ -2,7 +2,6 @@
 responses."""
 
 import os
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -91,14 +90,8 @@ def build_url(route: Route, parameters: dict[str, Any]) -> str:
         quote(str(rest.pop(segment[1:-1]))) if segment.startswith("{") else segment
         for segment in route.path.split("/")
     )
-    query = urlencode(dict(flat(rest)))
+    query = urlencode(rest, doseq=True)
     return f"{path}?{query}" if query else path
-
-
-def flat(parameters: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Parameters of type object are sent as several."""
-    for name, value in parameters.items():
-        yield from value.items() if isinstance(value, dict) else [(name, value)]
 
 
 def shape(value: Any) -> Any:

@@ -16,7 +16,10 @@ from context_node.http.app import all_routes
 from support.nodes.processes import running_node
 
 ROUTES = all_routes()
-DOCUMENT: dict[str, Any] = msgspec.json.decode(openapi.document(ROUTES, "0.0.0"))
+DOCUMENT: dict[str, Any] = msgspec.json.decode(
+    openapi.document(ROUTES, "0.0.0").replace(b'"x-anyOf"', b'"anyOf"')
+)
+"""With the unions that are hidden from client generators, so that they are checked too."""
 EXAMPLES = int(os.environ.get("CONTEXTSTORE_TEST_FUZZ_EXAMPLES", "10"))
 
 

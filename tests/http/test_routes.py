@@ -186,6 +186,18 @@ async def test_pin_and_unpin_return_the_window_version() -> None:
             assert (await api.call("PUT", f"/v1/contexts/c1/messages/{seq}/pin")).field == "seq"
 
 
+async def test_where_is_another_spelling_of_a_metadata_filter() -> None:
+    async with http_api() as api:
+        for name, team, n in (("a", "x=y&z", 1), ("b", "x=y&z", 2), ("c", "x", 1)):
+            await api.call("PUT", f"/v1/contexts/{name}", {"metadata": {"team": team, "n": n}})
+        for query in ("where=team%3Dx%3Dy%26z&where=n=1", "where=team=x=y%26z&metadata.n=1"):
+            found = (await api.get(f"/v1/contexts?{query}")).json["contexts"]
+            assert [one["id"] for one in found] == ["a"]
+        for condition in ("", "team", "=x"):
+            assert (await api.get(f"/v1/contexts?where={condition}")).field == "where"
+        assert (await api.get("/v1/contexts?where=n=1&metadata.n=2")).field == "metadata.n"
+
+
 async def test_lists_support_filters_and_a_cursor() -> None:
     async with http_api() as api:
         for name in ("a1", "a2", "a3", "b1"):

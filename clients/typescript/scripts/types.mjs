@@ -32,7 +32,15 @@ const ROOTS = [
   "WindowResponse",
 ];
 
-const { components, ...document } = JSON.parse(await text(process.stdin));
+/** Undoes what the document does for the generators of other languages. */
+function restore(name, value) {
+  if (name === "format" && ["int64", "double"].includes(value)) return undefined;
+  if (value?.["x-anyOf"]) return { description: value.description, anyOf: value["x-anyOf"] };
+  if (value?.["x-prefixItems"]) return { ...value, prefixItems: value["x-prefixItems"] };
+  return value;
+}
+
+const { components, ...document } = JSON.parse(await text(process.stdin), restore);
 const schemas = {};
 
 function keep(name) {
@@ -44,7 +52,6 @@ function keep(name) {
 }
 
 ROOTS.forEach(keep);
-schemas.Part.additionalProperties = true;
 const tree = await openapiTS(
   { ...document, paths: {}, components: { schemas } },
   { emptyObjectsUnknown: true, rootTypes: true, rootTypesNoSchemaPrefix: true },

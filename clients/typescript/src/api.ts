@@ -26,12 +26,10 @@ export interface components {
             first_seq?: number;
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             last_seq?: number;
-            /** @enum {unknown} */
-            forced?: true;
-            /** @enum {unknown} */
-            repaired?: true;
+            forced?: boolean;
+            repaired?: boolean;
             recall?: components["schemas"]["RecallResponse"];
-            window?: components["schemas"]["WindowResponse"] | components["schemas"]["FormattedWindow"];
+            window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
             window_error?: components["schemas"]["Problem"];
             /**
              * @description The status of the lease in `Context-Lease`. It is missing if only the append succeeded.
@@ -71,157 +69,6 @@ export interface components {
              * @enum {string}
              */
             profile?: "added" | "no_room";
-        };
-        /**
-         * WindowResponse
-         * @description The window, the input for the model. `over_budget` is true only if the messages that must
-         *         stay exceed the budget. `instructions` and `tools` are the settings as they were given.
-         */
-        WindowResponse: {
-            /** @description Version of the window. */
-            version: number;
-            last_seq: number;
-            head_seq: number;
-            /** @description Maximum size of the window in tokens. */
-            token_budget: number;
-            used_tokens: number;
-            tokenizer: string;
-            token_count: number;
-            needs_compaction: boolean;
-            over_budget: boolean;
-            segments: components["schemas"]["Segment"][];
-            prefix_hash: string;
-            stable_through_seq: number;
-            /** @description `version` after the last rewrite; 0 if there was none. */
-            rewritten_version: number;
-            /** @description Where rewrites have changed the window: [first seq, last seq, version]. The model wrote these messages for another beginning. */
-            rewrites?: components["schemas"]["Rewrite"][];
-            over_budget_reason?: string | null;
-            forced?: boolean;
-            model?: string;
-            model_family?: string;
-            model_known?: boolean;
-            warnings?: string[];
-            explanation?: components["schemas"]["Explained"][];
-            /** @description Only with an explanation: the messages whose thinking the model would reject, because the messages before them have changed. Every format but `parts` already leaves it out. */
-            stale_thinking?: number[];
-            /** @description Only with an explanation: the kind of cache breakpoints that the model takes, such as `anthropic`. */
-            cache_breakpoints?: string;
-            instructions_tokens?: number;
-            tools_tokens?: number;
-            /** @description Only in a patch: the name of the patched window. */
-            base?: string;
-            /** @description Only in a patch: the members to take from the window that you have. With a number, that many first elements come before those in the patch. With `true`, the whole member is unchanged and not sent. */
-            keep?: {
-                [key: string]: number | boolean;
-            };
-            messages: components["schemas"]["WindowItem"][];
-            /** @description The system prompt: a text, or a list of text blocks. */
-            instructions?: string | Record<string, unknown>[];
-            /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
-            tools?: Record<string, unknown>[] | {
-                [key: string]: Record<string, unknown> | Record<string, unknown>[];
-            };
-        };
-        /**
-         * Segment
-         * @description A range of the history: `live` in the window, replaced by a `summary`, or a `gap`.
-         */
-        Segment: {
-            /** @enum {string} */
-            type: "gap" | "live" | "summary";
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            from_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            to_seq: number;
-        };
-        /**
-         * Rewrite
-         * @description A change to a window other than an append, such as the eviction of old messages.
-         */
-        Rewrite: [
-            number,
-            number,
-            number
-        ];
-        /**
-         * Explained
-         * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
-         *         `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-         *         is quoted in the block before the message `question_seq`. The window's list has the
-         *         `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them.
-         */
-        Explained: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            from_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            to_seq: number;
-            /** @enum {string} */
-            state: "blank" | "cleared" | "evicted" | "here" | "hidden" | "other_branch" | "partial" | "recalled" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
-            /** @description Version of the window. */
-            version?: number;
-            reason?: string;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            question_seq?: number;
-            identifiers?: string[];
-            notes?: string[];
-            saved_tokens?: number;
-        };
-        /**
-         * WindowItem
-         * @description A message of the window. `seq` is null for summaries, which have `covers`, for markers of
-         *         missing tool results, and for blocks of recalled messages, which have `metadata.recalled`.
-         */
-        WindowItem: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            seq: number | null;
-            role: string;
-            /** @description Objects with a string `type`, stored unchanged. */
-            parts: components["schemas"]["Part"][];
-            metadata: Record<string, unknown>;
-            token_count: number;
-            covers?: number[];
-            usage?: components["schemas"]["MessageUsage"];
-            /** @description Long parts lack their middle. The history has it. */
-            shortened?: boolean;
-            /** @description Version of the window. */
-            window_version?: number;
-            /** @description Number of its first parts that answer a window which has changed since. */
-            overtaken?: number;
-            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
-            parent?: number;
-            /** @description How an SDK wrote the message, where the parts do not tell it. */
-            source?: Record<string, unknown>;
-            /** @description How often an append replaced the message, if it did. */
-            revision?: number;
-            id?: string;
-            /**
-             * Format: date-time
-             * @description RFC 3339, UTC, with milliseconds.
-             */
-            inserted_at?: string;
-        };
-        /**
-         * Part
-         * @description A part of a message. All parts have a `type`; the documentation lists the known types.
-         */
-        Part: {
-            type: string;
-        } & {
-            [key: string]: unknown;
-        };
-        /**
-         * MessageUsage
-         * @description What the provider counted for the response that had this message. `input_tokens` includes
-         *         the tokens of the cache, and `output_tokens` includes the reasoning.
-         */
-        MessageUsage: {
-            input_tokens: number;
-            output_tokens: number;
-            cache_read_tokens: number;
-            cache_write_tokens: number;
-            reasoning_tokens: number;
-            model: string;
         };
         /**
          * FormattedWindow
@@ -293,6 +140,50 @@ export interface components {
             };
         };
         /**
+         * Segment
+         * @description A range of the history: `live` in the window, replaced by a `summary`, or a `gap`.
+         */
+        Segment: {
+            /** @enum {string} */
+            type: "gap" | "live" | "summary";
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            from_seq: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            to_seq: number;
+        };
+        /**
+         * Rewrite
+         * @description A change to a window other than an append, such as the eviction of old messages.
+         */
+        Rewrite: [
+            number,
+            number,
+            number
+        ];
+        /**
+         * Explained
+         * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
+         *         `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
+         *         is quoted in the block before the message `question_seq`. The window's list has the
+         *         `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them.
+         */
+        Explained: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            from_seq: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            to_seq: number;
+            /** @enum {string} */
+            state: "blank" | "cleared" | "evicted" | "here" | "hidden" | "other_branch" | "partial" | "recalled" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
+            /** @description Version of the window. */
+            version?: number;
+            reason?: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            question_seq?: number;
+            identifiers?: string[];
+            notes?: string[];
+            saved_tokens?: number;
+        };
+        /**
          * Omission
          * @description Something that is left out, changed or added for the model. `part` is its position in the
          *         message, or null for the whole message. With `setting`, it is a position in that setting.
@@ -320,6 +211,113 @@ export interface components {
             id: string;
             name: string;
             input: Record<string, unknown>;
+        };
+        /**
+         * WindowResponse
+         * @description The window, the input for the model. `over_budget` is true only if the messages that must
+         *         stay exceed the budget. `instructions` and `tools` are the settings as they were given.
+         */
+        WindowResponse: {
+            /** @description Version of the window. */
+            version: number;
+            last_seq: number;
+            head_seq: number;
+            /** @description Maximum size of the window in tokens. */
+            token_budget: number;
+            used_tokens: number;
+            tokenizer: string;
+            token_count: number;
+            needs_compaction: boolean;
+            over_budget: boolean;
+            segments: components["schemas"]["Segment"][];
+            prefix_hash: string;
+            stable_through_seq: number;
+            /** @description `version` after the last rewrite; 0 if there was none. */
+            rewritten_version: number;
+            /** @description Where rewrites have changed the window: [first seq, last seq, version]. The model wrote these messages for another beginning. */
+            rewrites?: components["schemas"]["Rewrite"][];
+            over_budget_reason?: string | null;
+            forced?: boolean;
+            model?: string;
+            model_family?: string;
+            model_known?: boolean;
+            warnings?: string[];
+            explanation?: components["schemas"]["Explained"][];
+            /** @description Only with an explanation: the messages whose thinking the model would reject, because the messages before them have changed. Every format but `parts` already leaves it out. */
+            stale_thinking?: number[];
+            /** @description Only with an explanation: the kind of cache breakpoints that the model takes, such as `anthropic`. */
+            cache_breakpoints?: string;
+            instructions_tokens?: number;
+            tools_tokens?: number;
+            /** @description Only in a patch: the name of the patched window. */
+            base?: string;
+            /** @description Only in a patch: the members to take from the window that you have. With a number, that many first elements come before those in the patch. With `true`, the whole member is unchanged and not sent. */
+            keep?: {
+                [key: string]: number | boolean;
+            };
+            messages: components["schemas"]["WindowItem"][];
+            /** @description The system prompt: a text, or a list of text blocks. */
+            instructions?: string | Record<string, unknown>[];
+            /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
+            tools?: Record<string, unknown>[] | {
+                [key: string]: Record<string, unknown> | Record<string, unknown>[];
+            };
+        };
+        /**
+         * WindowItem
+         * @description A message of the window. `seq` is null for summaries, which have `covers`, for markers of
+         *         missing tool results, and for blocks of recalled messages, which have `metadata.recalled`.
+         */
+        WindowItem: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number | null;
+            role: string;
+            /** @description Objects with a string `type`, stored unchanged. */
+            parts: components["schemas"]["Part"][];
+            metadata: Record<string, unknown>;
+            token_count: number;
+            covers?: number[];
+            usage?: components["schemas"]["MessageUsage"];
+            /** @description Long parts lack their middle. The history has it. */
+            shortened?: boolean;
+            /** @description Version of the window. */
+            window_version?: number;
+            /** @description Number of its first parts that answer a window which has changed since. */
+            overtaken?: number;
+            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
+            parent?: number;
+            /** @description How an SDK wrote the message, where the parts do not tell it. */
+            source?: Record<string, unknown>;
+            /** @description How often an append replaced the message, if it did. */
+            revision?: number;
+            id?: string;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            inserted_at?: string;
+        };
+        /**
+         * Part
+         * @description A part of a message. All parts have a `type`; the documentation lists the known types.
+         */
+        Part: {
+            type: string;
+        } & {
+            [key: string]: unknown;
+        };
+        /**
+         * MessageUsage
+         * @description What the provider counted for the response that had this message. `input_tokens` includes
+         *         the tokens of the cache, and `output_tokens` includes the reasoning.
+         */
+        MessageUsage: {
+            input_tokens: number;
+            output_tokens: number;
+            cache_read_tokens: number;
+            cache_write_tokens: number;
+            reasoning_tokens: number;
+            model: string;
         };
         /**
          * Problem
@@ -698,7 +696,7 @@ export interface components {
             rewrites: number;
             /** @description The share of the tokens sent to the model that a prompt cache has from the call before. */
             stable_share: number;
-            window?: string | components["schemas"]["WindowResponse"] | components["schemas"]["FormattedWindow"];
+            window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
         };
         /**
          * KeyResponse
@@ -844,8 +842,7 @@ export interface components {
         VersionResponse: {
             /** @description Version of the window. */
             version: number;
-            /** @enum {unknown} */
-            repaired?: true;
+            repaired?: boolean;
         };
     };
     responses: never;
@@ -856,16 +853,16 @@ export interface components {
 }
 export type AppendResponse = components['schemas']['AppendResponse'];
 export type RecallResponse = components['schemas']['RecallResponse'];
-export type WindowResponse = components['schemas']['WindowResponse'];
+export type FormattedWindow = components['schemas']['FormattedWindow'];
 export type Segment = components['schemas']['Segment'];
 export type Rewrite = components['schemas']['Rewrite'];
 export type Explained = components['schemas']['Explained'];
+export type Omission = components['schemas']['Omission'];
+export type WaitingCall = components['schemas']['WaitingCall'];
+export type WindowResponse = components['schemas']['WindowResponse'];
 export type WindowItem = components['schemas']['WindowItem'];
 export type Part = components['schemas']['Part'];
 export type MessageUsage = components['schemas']['MessageUsage'];
-export type FormattedWindow = components['schemas']['FormattedWindow'];
-export type Omission = components['schemas']['Omission'];
-export type WaitingCall = components['schemas']['WaitingCall'];
 export type Problem = components['schemas']['Problem'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type Message = components['schemas']['Message'];
