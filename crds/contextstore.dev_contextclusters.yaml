@@ -200,8 +200,10 @@ spec:
                         flushInterval:
                           description: Interval between copies, such as 1s or 5m. The default is 5s.
                           type: string
-                          maxLength: 16
-                          pattern: '^([0-9]+h)?([0-9]+m)?([0-9]+s)?$'
+                          maxLength: 64
+                          x-kubernetes-validations:
+                            - rule: "self.matches('^([0-9]+(s|m|min|h|d|w))*$')"
+                              message: must be a duration with the units s, m or min, h, d and w, such as 90s or 1h30m
                         batchSize: {type: integer, format: int32, minimum: 1, maximum: 10000, description: Maximum number of messages in a transaction (1000).}
                     tailKeep:
                       description: >-
@@ -348,15 +350,18 @@ spec:
                         keepFor:
                           description: Age up to which backups stay, such as 12h or 30d. The newest always stays.
                           type: string
-                          maxLength: 16
+                          maxLength: 64
                           x-kubernetes-validations:
-                            - rule: "self.matches('^[1-9][0-9]{0,5}(min|h|d)$')"
-                              message: "keepFor is a number with min, h or d. There is no unit m: write 6min for six minutes, or 180d for six months"
+                            - rule: "self.matches('^([0-9]+(s|min|h|d|w))*$') && self.matches('[1-9]')"
+                              message: "keepFor is a number above zero with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
                     timeout:
                       description: Time after which a backup fails, such as 30m.
                       type: string
                       default: 6h
-                      pattern: '^[1-9][0-9]{0,4}[hms]$'
+                      maxLength: 64
+                      x-kubernetes-validations:
+                        - rule: "self.matches('^([0-9]+(s|m|min|h|d|w))*$') && self.matches('[1-9]')"
+                          message: must be a duration above zero with the units s, m or min, h, d and w, such as 90s or 1h30m
                     resources: &job_resources
                       description: Resources of the Jobs' containers. Those of `backup` and `bootstrap.fromBackup` stand in for each other. By default they request 100m and 256Mi.
                       type: object
@@ -521,8 +526,8 @@ spec:
                   type: string
                   maxLength: 64
                   x-kubernetes-validations:
-                    - rule: "self.matches('^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$')"
-                      message: "retention is forever or a number with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
+                    - rule: "self == 'forever' || self.matches('^([0-9]+(s|min|h|d|w))*$') && self.matches('[1-9]')"
+                      message: "retention is forever or a number above zero with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
                 limits:
                   description: Limits for requests. A change restarts the nodes one by one.
                   type: object
@@ -594,8 +599,10 @@ spec:
                       type: string
                       default: 10m
                       minLength: 2
-                      maxLength: 16
-                      pattern: '^([0-9]+h)?([0-9]+m)?([0-9]+s)?$'
+                      maxLength: 64
+                      x-kubernetes-validations:
+                        - rule: "self.matches('^([0-9]+(s|m|min|h|d|w))*$')"
+                          message: must be a duration with the units s, m or min, h, d and w, such as 90s or 1h30m
                     replaceVolumes:
                       description: >-
                         Whether a pod of a lost machine starts on a free machine if no live node can
@@ -611,8 +618,10 @@ spec:
                       description: Time after which the condition ScaleAllowed reports what delays a drain, such as 30m. The drain continues.
                       type: string
                       default: 30m
-                      maxLength: 16
-                      pattern: '^([0-9]+h)?([0-9]+m)?([0-9]+s)?$'
+                      maxLength: 64
+                      x-kubernetes-validations:
+                        - rule: "self.matches('^([0-9]+(s|m|min|h|d|w))*$')"
+                          message: must be a duration with the units s, m or min, h, d and w, such as 90s or 1h30m
                 updateStrategy:
                   description: Restarts of pods after a change.
                   type: object
@@ -630,7 +639,10 @@ spec:
                         and ends the possibility of a rollback. By default it waits for you.
                       type: string
                       minLength: 2
-                      pattern: '^([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,7}s)?$'
+                      maxLength: 64
+                      x-kubernetes-validations:
+                        - rule: "self.matches('^([0-9]+(s|m|min|h|d|w))*$')"
+                          message: must be a duration with the units s, m or min, h, d and w, such as 90s or 1h30m
                 paused:
                   description: If true, the operator changes nothing and only updates the status.
                   type: boolean
@@ -696,7 +708,10 @@ spec:
                       description: "Scrape interval of the PodMonitor, from `1s` to `1m`."
                       type: string
                       default: 15s
-                      pattern: "^(([1-9]|[1-5][0-9]|60)s|1m)$"
+                      maxLength: 64
+                      x-kubernetes-validations:
+                        - rule: "self.matches('^([0-9]{1,6}(s|m|min|h))+$') && duration(self.replace('min', 'm')) >= duration('1s') && duration(self.replace('min', 'm')) <= duration('1m')"
+                          message: must be a duration from 1s to 1min
                     labels:
                       description: "Labels of these three objects, for the selectors of your Prometheus, such as `release: kube-prometheus-stack`."
                       type: object

@@ -116,7 +116,10 @@ spec:
                   type: string
                   default: 1h
                   minLength: 2
-                  pattern: '^([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,7}s)?$'
+                  maxLength: 64
+                  x-kubernetes-validations:
+                    - rule: "self.matches('^([0-9]+(s|m|min|h|d|w))*$')"
+                      message: must be a duration with the units s, m or min, h, d and w, such as 90s or 1h30m
             status:
               description: The state of the key, written by the operator.
               type: object

@@ -177,8 +177,8 @@ spec:
                   type: string
                   maxLength: 64
                   x-kubernetes-validations:
-                    - rule: "self.matches('^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$')"
-                      message: "retention is forever or a number with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
+                    - rule: "self == 'forever' || self.matches('^([0-9]+(s|min|h|d|w))*$') && self.matches('[1-9]')"
+                      message: "retention is forever or a number above zero with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
                 instructions:
                   description: System prompt of contexts without their own. A change reaches existing contexts.
                   type: string

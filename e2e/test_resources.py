@@ -58,6 +58,8 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"inheritedMetadata": {"labels": {"my team": "ai"}}}, "a key of inheritedMetadata"),
     ({"inheritedMetadata": {"labels": {"team": "a i"}}}, "spec.inheritedMetadata.labels"),
     ({"retention": "6m"}, "6min for six minutes"),
+    ({"retention": "0d"}, "above zero"),
+    ({"monitoring": {"interval": "1min1s"}}, "from 1s to 1min"),
     ({"backup": {"destination": {"url": "s3://b"}, "retention": {"keepFor": "6m"}}}, "6min"),
     ({"resources": {"limits": {"memory": "64Mi"}}}, "at least 256Mi"),
     ({"resources": {"limits": {"memory": 512}}}, "at least 256Mi"),
@@ -104,6 +106,25 @@ def test_6_an_invalid_resource_is_refused_with_a_message(
     }
     with pytest.raises(Failed, match=message):
         apply(body, namespace="default")
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("duration", ["45s", "1m", "1min", "0h0min30s"])
+def test_all_durations_have_one_grammar(operator: str, duration: str) -> None:
+    age = "4w0d" if duration == "1m" else duration
+    backup = {"destination": {"url": "s3://b"}, "timeout": duration, "retention": {"keepFor": age}}
+    spec = {
+        "archive": {"postgres": {**POSTGRES, "flushInterval": duration}},
+        "backup": backup,
+        "monitoring": {"interval": duration},
+        "repair": {"after": duration},
+        "retention": age,
+        "scaleDown": {"drainTimeout": duration},
+        "updateStrategy": {"finalizeAfter": duration},
+    }
+    kind = {"apiVersion": "contextstore.dev/v1alpha1", "kind": "ContextCluster"}
+    body = json.dumps({**kind, "metadata": {"name": "timed"}, "spec": spec})
+    assert "created" in kubectl("create", "--dry-run=server", "-f", "-", stdin=body)
 
 
 UNCHANGEABLE: list[tuple[dict[str, Any], str]] = [

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
+from context_node.base.durations import parse_duration_s
 from context_node.control.admin import balancer
 from context_node.control.admin.client import AdminError
 from context_node.control.placement.model import TransferLeader
@@ -15,7 +16,7 @@ from context_operator.planning import steps
 from context_operator.planning.observed import Observed, age_s, pod_addresses
 from context_operator.planning.steps import Decision, ReconcileOutcome
 from context_operator.resources import names
-from context_operator.resources.spec import Cluster, parse_duration_s
+from context_operator.resources.spec import Cluster
 
 logger = logging.getLogger("contextstore.operator")
 

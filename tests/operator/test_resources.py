@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from context_node.base.config.settings import SPECS, ClusterOptions, Settings
+from context_node.base.durations import parse_duration_s
 from context_node.server.process import client_url
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import QUORUM_RUNBOOK
@@ -31,7 +32,6 @@ from context_operator.resources import (
 from context_operator.resources.spec import (
     ClusterSpec,
     parse_cluster,
-    parse_duration_s,
     parse_policy,
 )
 from context_operator.watches import build_registry

@@ -217,3 +217,12 @@ async def test_idle_and_used_chats_fare_alike_when_the_default_goes(
         await one.chat("used", "Again")
         assert await wait(one, 23 * HOUR_MS) == {"idle", "used"}
         assert len(await wait(one, 2 * HOUR_MS)) == (0 if method == "PUT" else 2)
+
+
+async def test_a_retention_may_have_parts_that_are_zero(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1, retention="0d3h") as one:
+        await one.chat("own", "Hello", retention="1h0min")
+        await one.chat("chat", "Hello")
+
+        assert await wait(one, 2 * HOUR_MS) == {"chat"}
+        assert await wait(one, 2 * HOUR_MS) == set()

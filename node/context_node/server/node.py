@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from context_node.admission.scheduler import Admission
 from context_node.admission.streams import StreamBudget
+from context_node.base.durations import stored_retention
 from context_node.base.security.signing_key import signing_key
 from context_node.cluster.nodes.clock import ClusterClock
 from context_node.cluster.nodes.consistency_check import note_comparison
@@ -125,7 +126,7 @@ class Node:
         self.expiry = Expiry(
             self.shards,
             options.rules,
-            options.retention or "",
+            stored_retention(options.retention or ""),
             has_archive=options.archive.is_on,
             clock=self.clock,
         )

@@ -6,10 +6,11 @@ Until then the previous version can return, and the new version's features are o
 
 from datetime import datetime, timedelta
 
+from context_node.base.durations import parse_duration_s
 from context_operator.planning.health import find_condition
 from context_operator.planning.observed import Desired, Observed, is_complete
 from context_operator.resources import names
-from context_operator.resources.spec import Cluster, Object, parse_duration_s
+from context_operator.resources.spec import Cluster, Object
 
 KIND = "UpgradeFinalized"
 

@@ -4,6 +4,7 @@ A command's result goes to the termination message of its container, so the oper
 to logs. `planning/job_state.py` reads it.
 """
 
+from context_node.base.durations import parse_duration_s, stored_retention
 from context_operator.resources import buckets, identity, names, pods
 from context_operator.resources.alerts import ERASURES_NOT_SAVED, FOREIGN_BACKUPS
 from context_operator.resources.spec import (
@@ -12,7 +13,6 @@ from context_operator.resources.spec import (
     Destination,
     Object,
     Retention,
-    parse_duration_s,
 )
 
 CONTAINER = "backup"
@@ -224,7 +224,8 @@ def _resources(cluster: Cluster) -> Object:
 
 
 def _prune_options(retention: Retention, cluster_id: str) -> list[str]:
-    given = {"--keep-last": retention.keep_last, "--keep-for": retention.keep_for}
+    keep_for = retention.keep_for and stored_retention(retention.keep_for)
+    given = {"--keep-last": retention.keep_last, "--keep-for": keep_for}
     rules = [f"{option}={value}" for option, value in given.items() if value is not None]
     return [f"--cluster={cluster_id}", *rules] if rules else []
 

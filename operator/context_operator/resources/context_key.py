@@ -16,6 +16,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
+from context_node.base.durations import parse_duration_s
 from context_node.base.security.key_format import UNKNOWN_TIME, Scope, StoredKey, hashed, plain_key
 from context_operator.resources import identity, names
 from context_operator.resources.spec import (
@@ -26,7 +27,6 @@ from context_operator.resources.spec import (
     NameRef,
     Object,
     parse_bytes,
-    parse_duration_s,
 )
 
 KIND = "ContextKey"

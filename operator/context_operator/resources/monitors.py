@@ -1,5 +1,6 @@
 """Objects of the Prometheus operator: scraping and alerts."""
 
+from context_node.base.durations import parse_duration_s
 from context_operator.resources import alerts, backup_jobs, names
 from context_operator.resources.schedules import backup_age_s_max
 from context_operator.resources.spec import Cluster, Object
@@ -18,7 +19,7 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
                 {
                     "port": "http",
                     "path": "/metrics",
-                    "interval": cluster.spec.monitoring.interval,
+                    "interval": _interval(cluster),
                     # The name of the pod is also that of the node. By default, it would be the
                     # pod's address, which changes with every restart.
                     "relabelings": [
@@ -46,7 +47,7 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
 def gateway_monitor(cluster: Cluster, *, is_tls: bool) -> Object:
     """PodMonitor NAME-gateway."""
     monitoring, tls = cluster.spec.monitoring, _over_tls(cluster) if is_tls else {}
-    endpoint = {"port": "http", "interval": monitoring.interval, **tls}
+    endpoint = {"port": "http", "interval": _interval(cluster), **tls}
     return {
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
@@ -116,3 +117,8 @@ def _problems(cluster: Cluster) -> tuple[str, ...]:
 def _metadata(cluster: Cluster) -> Object:
     labels = cluster.spec.monitoring.labels
     return names.metadata(cluster, cluster.metadata.name, more_labels=labels)
+
+
+def _interval(cluster: Cluster) -> str:
+    """The scrape interval in seconds, because Prometheus has no unit `min`."""
+    return f"{parse_duration_s(cluster.spec.monitoring.interval)}s"

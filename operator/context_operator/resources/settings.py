@@ -1,7 +1,8 @@
 """The settings of the nodes as environment variables, the same for all pods of a cluster."""
 
+from context_node.base.durations import parse_duration_s, stored_retention
 from context_operator.resources import buckets, embeddings, names
-from context_operator.resources.spec import Cluster, Object, parse_duration_s
+from context_operator.resources.spec import Cluster, Object
 
 PREFIX = "CONTEXTSTORE_"
 JOINED_FIRST = 3
@@ -66,7 +67,7 @@ def settings(cluster: Cluster) -> dict[str, str]:
         "default_target_ratio": spec.defaults.target_ratio,
         "default_tokenizer": spec.defaults.tokenizer,
         "default_model": spec.defaults.model,
-        "retention": spec.retention,
+        "retention": spec.retention and stored_retention(spec.retention),
         "default_policy": spec.defaults.policy_ref.name
         if spec.defaults.policy_ref is not None
         else None,

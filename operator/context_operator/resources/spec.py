@@ -5,11 +5,12 @@ an operator can read resources of a newer CRD.
 """
 
 import math
-import re
 from decimal import Decimal
 from typing import Any
 
 import msgspec
+
+from context_node.base.durations import parse_duration_s, stored_retention
 
 GROUP, VERSION = "contextstore.dev", "v1alpha1"
 FACTOR_DEFAULT_MAX = 3
@@ -414,7 +415,7 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
             "default": self.default,
             "instructions": self.instructions,
             "tools": self.tools,
-            "retention": self.retention,
+            "retention": self.retention and stored_retention(self.retention),
             "recall": self.recall,
         }
         return {name: value for name, value in fields.items() if value is not None}
@@ -445,12 +446,3 @@ def parse_bytes(quantity: str) -> int:
     unit = quantity.removeprefix(number)
     power = -1 if unit == "m" else " KMGTPE".index(unit[:1].upper() or " ")
     return math.ceil(Decimal(number) * Decimal(1024 if unit.endswith("i") else 1000) ** power)
-
-
-def parse_duration_s(duration: str) -> int:
-    """Convert a duration such as `1h30m` to seconds; 0 for an empty one."""
-    units = {"h": 3600, "m": 60, "s": 1}
-    return sum(
-        int(number) * units[unit]
-        for number, unit in re.findall(r"(?<![0-9])([0-9]+)([hms])", duration)
-    )

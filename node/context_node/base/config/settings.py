@@ -15,6 +15,7 @@ from functools import cached_property
 from pathlib import Path
 
 from context_node.base.config.specs import nested, setting, specs
+from context_node.base.durations import AGE_HINT, RETENTION_PATTERN
 
 KIB, MIB, GIB = 2**10, 2**20, 2**30
 
@@ -521,8 +522,7 @@ class Settings:
         "without it",
     )
     retention: str | None = setting(
-        None, group=CONTEXTS, pattern="forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5}", advanced=False,
-        hint="There is no unit m: write 6min for six minutes, or 180d for six months",
+        None, group=CONTEXTS, pattern=RETENTION_PATTERN, advanced=False, hint=AGE_HINT,
         reason="time without a write after which a context is purged, such as `90d`, unless it or "
         "its policy has a retention. It also applies to existing contexts. If not set, they stay",
     )

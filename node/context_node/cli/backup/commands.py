@@ -11,6 +11,7 @@ from typing import Any
 import click
 import msgspec
 
+from context_node.base.durations import AGE_UNIT, AGE_UNITS, parse_duration_s
 from context_node.cli.archive.commands import archive_options, no_erasures_option
 from context_node.cli.backup.creation import (
     BackupRequest,
@@ -45,8 +46,6 @@ from context_node.jobs.backup.errors import BackupFailed, BackupRefused
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.pruning import Retention, prune
 from context_node.server.exits import CannotStart, WorkFailed
-from context_node.state.api.fields import RETENTION_UNITS
-from context_node.state.shard.retention import parse_duration_s
 from context_windows.window.items import timestamp
 
 LACKS_FILES = 3
@@ -71,8 +70,8 @@ def duration_s(_context: click.Context, _option: click.Parameter, text: str | No
     """Parse a duration such as `30d` or `1h30min`."""
     if text is None:
         return None
-    if not re.fullmatch(r"([0-9]{1,9}(s|min|h|d|w))+", text):
-        raise click.BadParameter(f"use {RETENTION_UNITS}.")
+    if not re.fullmatch(f"([0-9]+{AGE_UNIT})+", text):
+        raise click.BadParameter(f"use {AGE_UNITS}.")
     return parse_duration_s(text)
 
 

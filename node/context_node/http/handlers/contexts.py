@@ -11,6 +11,12 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.base.config.settings import HttpLimits
+from context_node.base.durations import (
+    AGE_UNITS,
+    DURATION_CHARS_MAX,
+    RETENTION_PATTERN,
+    stored_retention,
+)
 from context_node.base.security.key_format import Identity
 from context_node.http import auth
 from context_node.http.calls import Call, valid_id
@@ -39,7 +45,6 @@ from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import ContextsResponse
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
-from context_node.state.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.state.api.requests import (
     FOLLOW_POLICY,
     CallSettings,
@@ -230,12 +235,14 @@ def _settings(call: Call, body: SettingsBody) -> PutContext:
 
 def valid_retention(given: str | None) -> str:
     """The retention of a request; empty for null. Raises `InvalidRequest`."""
-    if given is not None and not re.fullmatch(RETENTION_PATTERN, given):
+    if given is not None and (
+        len(given) > DURATION_CHARS_MAX or not re.fullmatch(RETENTION_PATTERN, given)
+    ):
         raise InvalidRequest(
-            f'retention is "forever" or {RETENTION_UNITS}. null removes it.',
+            f'retention is "forever" or {AGE_UNITS}. null removes it.',
             field="retention",
         )
-    return given or ""
+    return stored_retention(given or "")
 
 
 def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> None:

@@ -4,14 +4,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from context_node.base.durations import RETENTION_PATTERN
 from context_windows.preparation.fields import SEQ_MAX, JsonObject
-
-RETENTION_PATTERN = r"^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$"
-RETENTION_UNITS = (
-    "a number with s, min, h, d or w, such as 12h or 30d. There is no unit m: write 6min for six"
-    " minutes, or 180d for six months"
-)
-"""For errors. Someone who took `m` for months would lose all data."""
 
 Seq = Annotated[
     int,

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from context_node.state.api.fields import RETENTION_PATTERN
+from context_node.base.durations import STORED_RETENTION_PATTERN, parse_duration_s
 
 FOREVER: Final = "forever"
 
@@ -28,8 +28,6 @@ GAP_MS: Final = 3 * WATCH_MS
 """Difference between two such times that means an outage or a jump of the clock."""
 
 HOLD_MS: Final = 86_400_000
-
-_UNITS_S: Final = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 class RetentionState(msgspec.Struct, frozen=True, array_like=True):
@@ -86,13 +84,7 @@ def held(state: RetentionState, now_ms: int) -> RetentionState:
 @lru_cache(maxsize=1024)
 def retention_ms(retention: str) -> int | None:
     """The duration of a retention; None for `FOREVER`, and for any text that is no duration."""
-    if not re.fullmatch(RETENTION_PATTERN, retention):
+    if not re.fullmatch(STORED_RETENTION_PATTERN, retention):
         return None
     total_ms = 1000 * parse_duration_s(retention)
     return total_ms if 0 < total_ms <= RETENTION_MS_MAX else None
-
-
-def parse_duration_s(text: str) -> int:
-    """The seconds of a valid duration such as `30d` or `1h30min`."""
-    found = re.findall(r"(?<![0-9])([0-9]+)([a-z]+)", text)
-    return sum(int(number) * _UNITS_S[unit] for number, unit in found)
