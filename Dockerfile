@@ -34,6 +34,8 @@ USER 10001:10001
 # OpenShift chooses another user, without an entry in /etc/passwd. kopf then needs a name.
 ENV USER=contextstore HOME=/tmp
 ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+# Here and not in the operator, which also runs older images that lack this setting.
+ENV CONTEXTSTORE_DUAL_STACK=true
 EXPOSE 4000 4001
 VOLUME /var/lib/contextstore
 ENTRYPOINT ["contextstore"]

@@ -24,7 +24,7 @@ services:
 
   gateway:
     <<: *ours
-    command: [gateway, --host=0.0.0.0, "--url=http://node:4000", "--upstream=${UPSTREAM:?write the file .env}"]
+    command: [gateway, --host=, "--url=http://node:4000", "--upstream=${UPSTREAM:?write the file .env}"]
     environment:
       UPSTREAM_API_KEY: ${UPSTREAM_API_KEY:-}
       CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS: ${CONTEXT_TOKENS:-}

@@ -87,7 +87,9 @@ HANGS = "CONTEXTSTORE_OPERATOR_HANGS"
         " [env: CONTEXTSTORE_OPERATOR_LEASE]"
     ),
 )
-@click.option("--host", default="0.0.0.0", show_default=True, help="Address of probes and metrics.")
+@click.option(
+    "--host", default="", help="Address of probes and metrics; by default all, IPv4 and IPv6."
+)
 @click.option(
     "--port",
     default=8080,
@@ -256,5 +258,5 @@ async def serve(manager: Manager, host: str, port: int) -> web.AppRunner:
     )
     runner = web.AppRunner(app)
     await runner.setup()
-    await web.TCPSite(runner, host, port).start()
+    await web.TCPSite(runner, host or None, port).start()
     return runner

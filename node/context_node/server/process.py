@@ -34,7 +34,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from context_node import __version__, vocabularies
-from context_node.base.config.settings import Settings
+from context_node.base.config.settings import Settings, listen_host
 from context_node.base.memory_limit import memory_limit
 from context_node.base.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
@@ -327,10 +327,9 @@ def connections_within(files_max: int, shards: int) -> int:
 
 async def listen(app: web.Application, settings: Settings, tls: Credentials | None) -> HttpServer:
     """Start the HTTP server. Raises CannotStart if it cannot listen on the address."""
+    host = listen_host(settings.host, settings.port, dual_stack=settings.cluster.dual_stack)
     try:
-        return await serve(
-            app, settings.host, settings.port, None if tls is None else tls.listening
-        )
+        return await serve(app, host, settings.port, None if tls is None else tls.listening)
     except OSError as error:
         where = f"{settings.host}:{settings.port}"
         if error.errno == errno.EADDRINUSE:

@@ -79,6 +79,7 @@ def settings(cluster: Cluster) -> dict[str, str]:
     return {
         **spec.config,
         **chosen,
+        # The image adds IPv6 with `dual_stack`. Other addresses here would restart every cluster.
         "host": "0.0.0.0",
         "port": str(names.CLIENT_PORT),
         "peer_host": "0.0.0.0",

@@ -62,6 +62,11 @@ class ClusterOptions:
         "127.0.0.1", group=CLUSTER, low=1, high=255,
         reason="address to listen on for other nodes",
     )
+    dual_stack: bool = setting(
+        False, group=SERVER,
+        reason="if `host` or `peer_host` is 0.0.0.0 or ::, listen on both IPv4 and IPv6, as far as "
+        "the machine has them. It needs a fixed port. The container image turns this on",
+    )
     peer_port: int = setting(
         4001, group=CLUSTER, low=0, high=65535, advanced=False,
         reason="port for other nodes; 0 selects a free port",
@@ -644,6 +649,12 @@ class Settings:
         """Whether the node serves requests without an API key."""
         return self.open or (self.on_loopback and not self.has_keys)
 # fmt: on
+
+
+def listen_host(host: str, port: int, *, dual_stack: bool) -> str:
+    """The host for `create_server`, where an empty one means a socket for each address family that
+    the machine has. With port 0, those sockets would get different ports."""
+    return "" if dual_stack and port and host in ("0.0.0.0", "::") else host
 
 
 def is_loopback(host: str) -> bool:

@@ -9,7 +9,7 @@ import errno
 import os
 from collections.abc import Callable, Iterable
 
-from context_node.base.config.settings import ClusterOptions
+from context_node.base.config.settings import ClusterOptions, listen_host
 from context_node.base.security.cluster_secrets import ClusterSecrets
 from context_node.base.security.tls import Credentials
 from context_node.cluster.nodes.members import Members, address
@@ -69,8 +69,9 @@ class MemberConnections:
         cannot be used. May be called again after `stop`."""
         transport = self._new_transport(store)
         host, port = self.options.peer_host, self.options.peer_port
+        bound = listen_host(host, port, dual_stack=self.options.dual_stack)
         try:
-            port = await transport.listen(host, port)
+            port = await transport.listen(bound, port)
         except OSError as error:
             why = os.strerror(error.errno) if error.errno else str(error)
             what = "Give another --peer-host or --peer-port."
