@@ -178,7 +178,7 @@ class ClusterReconciler:
         rejection = ""
         if kept_nodes is not None:
             outcome = outcome.with_stall(*kept_nodes)
-        if stateful_set is not None:  # Also while paused, or a drain could take the majority.
+        if stateful_set is not None and not desired.paused:
             errors += await self._applier.budget(cluster, observed)
         if kept is None or observed.is_restoring:
             await report_delay(self._kube, cluster, self._environment.now())

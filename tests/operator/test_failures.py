@@ -142,7 +142,7 @@ def test_pods_are_drained_even_if_their_statefulset_was_deleted(
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("problem", ["paused", "bad keys", "refused service"])
+@pytest.mark.parametrize("problem", ["bad keys", "refused service"])
 def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problems(
     run: Run, problem: str
 ) -> None:
@@ -157,9 +157,7 @@ def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problem
         await operator.rest(3)
         await operator.reconcile()
         assert may_be_evicted(operator) == 1
-        if problem == "paused":
-            spec["paused"] = True
-        elif problem == "bad keys":
+        if problem == "bad keys":
             put(operator, "Secret", "mine", stringData={"app": "hunter2"})
         else:
             operator.kubernetes.fails = fails
@@ -169,17 +167,40 @@ def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problem
         lose_volume(operator, 2)
         await operator.reconcile()
         assert may_be_evicted(operator) == 0
-        if problem != "paused":
-            # The lost replicas are replaced too.
-            await operator.until(
-                lambda: is_whole(operator) and 4 in operator.cluster.world.shards[0][1],
-                "the new member has replicas",
-            )
-            message = "not allowed" if problem == "refused service" else "is not a key"
-            await operator.until(
-                lambda: message in operator.condition("Ready")["message"],
-                "the status still shows the problem",
-            )
+        # The lost replicas are replaced too.
+        await operator.until(
+            lambda: is_whole(operator) and 4 in operator.cluster.world.shards[0][1],
+            "the new member has replicas",
+        )
+        message = "not allowed" if problem == "refused service" else "is not a key"
+        await operator.until(
+            lambda: message in operator.condition("Ready")["message"],
+            "the status still shows the problem",
+        )
+
+    run(check)
+
+
+def test_a_paused_cluster_gets_only_a_status_which_warns_of_drains(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=3)
+        await operator.rest(3)
+        await operator.reconcile()
+        operator.wish(paused=True)
+        written: set[str] = set()
+        operator.kubernetes.fails = lambda method, path: (
+            written.add(path.rpartition("/")[2]) if method != "GET" else None
+        )
+        lose_volume(operator, 2)
+
+        await reconciles(operator, 2)
+
+        assert written - {"events"} == {"status"}
+        assert may_be_evicted(operator) == 1
+        assert "Resume before you drain" in operator.condition("Paused")["message"]
+        operator.wish(paused=False)
+        await operator.reconcile()
+        assert may_be_evicted(operator) == 0
 
     run(check)
 

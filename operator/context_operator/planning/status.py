@@ -252,7 +252,12 @@ def _backup_healthy(outcome: ReconcileOutcome) -> tuple[bool | None, str, str]:
 
 def _paused(desired: Desired) -> tuple[bool, str, str]:
     if desired.paused:
-        return True, "Paused", "spec.paused is true."
+        sentence = (
+            "spec.paused is true. The disruption budget no longer follows the shards' health, so"
+            " a drain may be blocked, or may cost a shard its majority. Resume before you drain a"
+            " machine."
+        )
+        return True, "Paused", sentence
     return False, "NotPaused", ""
 
 
