@@ -115,7 +115,7 @@ def fronted(another: Callable[..., Cluster], request: pytest.FixtureRequest) -> 
     assert app.run("print(1)") == "1"
     address = get("pod", f"{name}-app", NAMESPACE)["status"]["podIP"]
 
-    cluster.apply(gateway={"upstream": f"http://{address}:8000", "secretRef": {"name": "none"}})
+    cluster.apply(gateway={"upstream": f"http://{address}:8000"})
     assert "unreachable" in cluster.wait_condition(KIND, "False")["message"]
     made = Fronted(cluster, app)
     made.start(MODEL)

@@ -160,6 +160,7 @@ def test_every_example_runs_after_install_yaml(postgres: PostgresPod, tmp_path: 
 
     kubectl("apply", "-f", str(tmp_path / "install.yaml"))
     kubectl("wait", "--for=condition=Established", "crd", "--all")
+    kubectl("create", "secret", "generic", "s3")  # backups.yaml asks for it.
     # The app comes last, and so waits for no cluster.
     files = set(EXAMPLES.glob("*.yaml")) - {EXAMPLES / "production.yaml"}  # test_production.py
     for file in sorted(files, key=lambda file: (file.stem == "app", file)):

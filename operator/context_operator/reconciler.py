@@ -17,6 +17,7 @@ from context_operator.backups.restorer import Restorer
 from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
+from context_operator.credentials.references import missing_secrets
 from context_operator.executor import Executor
 from context_operator.gateway_probe import gateway_pods, gateway_state
 from context_operator.inheritance import Inheritance
@@ -222,6 +223,8 @@ class ClusterReconciler:
                 outcome = await self._restorer.keep(cluster, known, observed, admin, outcome)
             outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
             outcome = replace(outcome, gateway=await gateway_state(self._kube, cluster))
+            # The spec as the user wrote it, without the copies of the operator's pull secrets.
+            errors += await missing_secrets(self._kube, parse_cluster(found))
         except KubeError as problem:
             errors.append(self._refused(problem))
         lack = find_shortfall(observed)

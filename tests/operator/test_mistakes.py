@@ -3,6 +3,8 @@
 import asyncio
 import json
 
+import pytest
+
 from context_operator.kube_client import KubeError
 from context_operator.manager import Manager
 from context_operator.resources.spec import Object
@@ -74,5 +76,49 @@ def test_a_monitor_without_its_crd_gets_one_warning(run: Run) -> None:
         operator.wish(replicas=1, monitoring={"podMonitor": True})
         await operator.rest(1)
         assert [reason for reason, _ in operator.events("Warning")] == ["MonitorNotCreated"]
+
+    run(check)
+
+
+REF = {"name": "lost"}
+ENTRY = {**REF, "key": "needed"}
+CREDENTIALS = {"url": "s3://b", "credentialsSecretRef": REF}
+AUTHORITY = {"url": "s3://b", "caSecretRef": ENTRY}
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"archive": {"postgres": {"secretRef": ENTRY}}},
+        {
+            "embeddings": {
+                "endpoint": "http://a",
+                "model": "m",
+                "secretRef": ENTRY,
+            }
+        },
+        {"gateway": {"upstream": "http://a", "secretRef": ENTRY}},
+        {"files": {"objectStorage": CREDENTIALS}},
+        {"files": {"objectStorage": AUTHORITY}},
+        {"backup": {"destination": CREDENTIALS}},
+        {"backup": {"destination": AUTHORITY}},
+        {"imagePullSecrets": [REF]},
+    ],
+)
+def test_a_missing_secret_or_entry_is_named_until_it_exists(run: Run, spec: Object) -> None:
+    async def check(operator: Operator) -> None:
+        async def give(entry: str) -> None:
+            operator.give_secret("lost", entry)
+            await operator.reconcile()
+
+        operator.wish(replicas=1, **spec)
+        await operator.reconcile_for(300, step_s=50)
+        assert f"Secret lost of spec.{next(iter(spec))}" in operator.stall()
+        assert operator.condition("Available")["status"] == "True"
+
+        await give("other")
+        assert ("has no entry needed" in operator.stall()) == ("needed" in json.dumps(spec))
+        await give("needed")
+        assert "Secret lost" not in json.dumps(operator.status)
 
     run(check)

@@ -47,6 +47,7 @@ def test_a_cluster_with_its_own_pull_secrets_gets_no_copy(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.environment.pull_secrets = ("registry",)
         give(operator, "first")
+        operator.give_secret("own")
         operator.wish(replicas=3, imagePullSecrets=[{"name": "own"}])
         await operator.rest(3)
         assert (used(operator), copied(operator)) == ([{"name": "own"}], None)

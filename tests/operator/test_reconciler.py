@@ -479,6 +479,8 @@ def test_pods_get_changed_files_at_once(run: Run, name: str) -> None:
             pods = operator.kubernetes.all("Pod")
             return {pod["metadata"]["annotations"].get(names.FILES, "") for pod in pods}
 
+        operator.give_secret("pg", "uri")
+        operator.give_secret("s3")
         give("old")
         bucket = {"url": "s3://files", "credentialsSecretRef": {"name": "s3"}}
         operator.wish(

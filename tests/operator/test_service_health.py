@@ -57,6 +57,7 @@ def test_the_condition_exists_from_the_first_reconcile_on(run: Run) -> None:
 
 def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run) -> None:
     async def check(operator: Operator) -> None:
+        operator.give_secret("pg", "uri")
         operator.wish(replicas=3, archive=ARCHIVE)
         await operator.reconcile()
         assert reported(operator) == ("Unknown", "NoResponse")
@@ -97,10 +98,12 @@ def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run
 def test_a_restarted_operator_reports_the_end_of_an_earlier_failure(run: Run) -> None:
     async def check(operator: Operator) -> None:
         report(operator, "archive", ServiceView(False, "stopped", "Postgres: shutting down"))
+        operator.give_secret("pg", "uri")
         operator.wish(replicas=3, archive=ARCHIVE)
         await operator.rest(3)
         assert reported(operator) == ("False", "PostgresStopped")
         operator.crashes_at = lambda _point: True
+        operator.give_secret("pg", "uri")
         operator.wish(replicas=3, archive=ARCHIVE, limits={"partsMax": 3})
         await operator.reconcile()
         operator.crashes_at = lambda _point: False
@@ -116,6 +119,7 @@ def test_a_late_archive_is_reported_with_its_backlog(run: Run) -> None:
         report(operator, "archive", ServiceView(False, "late", "Messages arrive faster."))
         lag = ArchiveView(True, 1_000_000, 1 << 30, 4_000.0)
         operator.cluster.world.archives.update(dict.fromkeys(range(3), lag))
+        operator.give_secret("pg", "uri")
         operator.wish(replicas=3, archive=ARCHIVE)
         await operator.rest(3)
         assert reported(operator) == ("False", "LagHigh")

@@ -110,6 +110,11 @@ class Operator:
             }
         )
 
+    def give_secret(self, name: str, entry: str = "key") -> None:
+        """Create a Secret with an entry whose value does not matter."""
+        meta = {"name": name, "namespace": "apps"}
+        self.kubernetes.put({"kind": "Secret", "metadata": meta, "data": {entry: "eA=="}})
+
     @property
     def status(self) -> dict[str, Any]:
         found: dict[str, Any] = (

@@ -1,0 +1,47 @@
+"""Finds the missing Secrets that a cluster's spec names for its pods and Jobs.
+
+Most are mounted as optional, so that nodes start without them, and Kubernetes reports nothing. The
+Secrets of API keys, certificates and restores are checked where the operator reads them. Those of
+`podTemplate` keep a pod from starting, which `planning/causes.py` reports.
+"""
+
+from collections.abc import Iterator
+
+from context_operator.kube_client import KubeClient
+from context_operator.resources.spec import Cluster
+
+
+async def missing_secrets(kube: KubeClient, cluster: Cluster) -> list[str]:
+    """A sentence for each missing Secret or entry. Raises `KubeError`."""
+    problems = []
+    for field, name, entry in _references(cluster):
+        found = await kube.get("Secret", cluster.metadata.namespace, name)
+        subject = f"Secret {name} of spec.{field}"
+        if found is None:
+            problems.append(f"{subject} does not exist; create it, or correct the field.")
+        elif entry and entry not in (found.get("data") or {}):
+            problems.append(f"{subject} has no entry {entry}; add it, or correct the field.")
+    return problems
+
+
+def _references(cluster: Cluster) -> Iterator[tuple[str, str, str]]:
+    """The field, the Secret's name, and the entry if a certain one is needed."""
+    spec = cluster.spec
+    for field, service in (
+        ("archive.postgres", spec.archive.postgres),
+        ("embeddings", spec.embeddings),
+        ("gateway", spec.gateway),
+    ):
+        if service and (ref := service.secret_ref):
+            yield f"{field}.secretRef", ref.name, ref.key
+    for field, bucket in (
+        ("files.objectStorage", spec.files.object_storage),
+        ("backup.destination", spec.backup.destination if spec.backup else None),
+    ):
+        if bucket and (credentials := bucket.credentials_secret_ref):
+            yield f"{field}.credentialsSecretRef", credentials.name, ""
+        if bucket and (authority := bucket.ca_secret_ref):
+            yield f"{field}.caSecretRef", authority.name, authority.key
+    for pull_secret in spec.image_pull_secrets:
+        if name := pull_secret.get("name"):
+            yield "imagePullSecrets", name, ""
