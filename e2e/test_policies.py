@@ -1,4 +1,4 @@
-"""A model in the cluster writes summaries for a ContextPolicy."""
+"""A ContextPolicy governs live chats: their summaries, their budget and their retention."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -32,19 +32,8 @@ def give_key(value: str) -> None:
 
 def wish(cluster: Cluster, **summarize: str) -> None:
     """Create or change the policy."""
-    spec = {
-        "clusterRef": {"name": cluster.name},
-        "strategy": "summarize",
-        "summarize": {**summarize, "secretRef": {"name": "model"}},
-        "tokenBudget": BUDGET,
-    }
-    body = {"apiVersion": "contextstore.dev/v1alpha1", "kind": "ContextPolicy"}
-    apply({**body, "metadata": {"name": "recap"}, "spec": spec}, namespace=NAMESPACE)
-    generation = get("ctxp", "recap", NAMESPACE)["metadata"]["generation"]
-    until(
-        "every node follows the policy",
-        lambda: get("ctxp", "recap", NAMESPACE)["status"]["loadedGeneration"] == generation,
-    )
+    endpoint = {**summarize, "secretRef": {"name": "model"}}
+    apply_policy(cluster, "recap", strategy="summarize", summarize=endpoint, tokenBudget=BUDGET)
 
 
 def working() -> dict[str, Any]:
@@ -108,3 +97,60 @@ def test_summaries_follow_a_policy_and_return_after_an_outage(
     assert cluster.pods() == pods
 
     kubectl("-n", NAMESPACE, "delete", "ctxp/recap", "secret/model")
+
+
+def apply_policy(cluster: Cluster, name: str, **settings: object) -> None:
+    """Create or change a policy, and wait until every node follows it."""
+    spec = {"clusterRef": {"name": cluster.name}, "strategy": "auto", **settings}
+    body = {"apiVersion": "contextstore.dev/v1alpha1", "kind": "ContextPolicy"}
+    apply({**body, "metadata": {"name": name}, "spec": spec}, namespace=NAMESPACE)
+    generation = get("ctxp", name, NAMESPACE)["metadata"]["generation"]
+    until(
+        "every node follows the policy",
+        lambda: get("ctxp", name, NAMESPACE)["status"]["loadedGeneration"] == generation,
+    )
+
+
+@pytest.mark.core
+def test_a_changed_budget_reaches_a_live_chat(cluster: Cluster) -> None:
+    def window_after(*texts: str) -> Any:
+        messages = [{"role": "user", "content": text} for text in texts]
+        assert cluster.ask("POST", "/contexts/live/messages", {"messages": messages})[0] == 201
+        return cluster.ask("GET", "/contexts/live/context")[1]
+
+    apply_policy(cluster, "budget", tokenBudget=32_000)
+    assert cluster.ask("PUT", "/contexts/live", {"policy": {"ref": "budget"}})[0] == 201
+    assert window_after(*(f"{n}:" + " a" * 500 for n in range(40)))["used_tokens"] > 20_000
+
+    apply_policy(cluster, "budget", tokenBudget=8_000)
+    assert cluster.ask("GET", "/contexts/live/context")[1]["used_tokens"] <= 8_000
+    assert window_after("And then?")["used_tokens"] <= 8_000
+
+    apply_policy(cluster, "budget", tokenBudget=32_000)
+    assert len(window_after("And now?")["messages"]) == 42
+    kubectl("-n", NAMESPACE, "delete", "ctxp/budget")
+
+
+@pytest.mark.core
+def test_a_deleted_policy_stops_purging(cluster: Cluster) -> None:
+    def expires(chat: str) -> bool:
+        status, context = cluster.ask("GET", f"/contexts/{chat}")
+        assert status == 200, context
+        return bool(context.get("expires_at"))
+
+    # Chats that are created under a retention have no day of grace.
+    for name in "wrong", "right":
+        apply_policy(cluster, name, retention="1min")
+        assert "begins to purge" in condition(get("ctxp", name, NAMESPACE), "Ready")["message"]
+    for name in "wrong", "right":
+        assert cluster.ask("PUT", f"/contexts/{name}", {"policy": {"ref": name}})[0] == 201
+        assert expires(name)
+
+    kubectl("-n", NAMESPACE, "delete", "ctxp/wrong")
+
+    until("the chat of the deleted policy has no expiry", lambda: not expires("wrong"))
+    until(
+        "the younger chat is purged", lambda: cluster.ask("GET", "/contexts/right")[0] == 404, 180
+    )
+    assert not expires("wrong")
+    kubectl("-n", NAMESPACE, "delete", "ctxp/right")
