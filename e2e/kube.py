@@ -13,13 +13,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import programs
-from drivers.environments import IMAGE, ROOT, STATE, local
+from drivers.environments import IMAGE, ROOT, STATE, Localkube, local
 from drivers.kubernetes_cli import Failed, Unavailable, kubectl
 
 NAME = "contextstore"
+PROGRESS_S = 15
 
 
 def main() -> None:
@@ -31,11 +36,16 @@ def main() -> None:
         shutil.rmtree(STATE / options.name, ignore_errors=True)
         print(f"The local Kubernetes {options.name!r} and its data are deleted.")
     elif options.prepare:
-        local(options.name).prepare()
+        with progress("Still downloading and building"):
+            local(options.name).prepare()
         print("The programs are ready. `make kube` starts the local Kubernetes.")
     else:
         print("Starting a local Kubernetes. The first time takes several minutes.", flush=True)
-        image = local(options.name).up()
+        kubernetes = local(options.name)
+        with progress("Still preparing Kubernetes and the images"):
+            image = kubernetes.up()
+            if isinstance(kubernetes, Localkube):
+                kubernetes.load_trial_postgres()
         script = write_shell_script(options.name)
         deploy(image)
         named = "" if options.name == NAME else f" --name {options.name}"
@@ -103,8 +113,31 @@ def show(command: str, *, quiet: bool = False) -> None:
     """Print a command and run it. Raises `Failed`."""
     print(f"\n$ {command}", flush=True)
     output = subprocess.DEVNULL if quiet else None
-    if subprocess.run(shlex.split(command), cwd=ROOT, stdout=output, check=False).returncode:
+    with progress("Still waiting for pods"):
+        done = subprocess.run(shlex.split(command), cwd=ROOT, stdout=output, check=False)
+    if done.returncode:
         raise Failed(f"that command failed. These are the pods:\n{kubectl('get', 'pods', '-A')}")
+
+
+@contextmanager
+def progress(what: str) -> Iterator[None]:
+    """Print a line with the elapsed time every `PROGRESS_S` seconds, until the block ends."""
+    began, ended = time.monotonic(), threading.Event()
+    # In a terminal, localkube and Docker may have left a status line unfinished.
+    clear = "\r\033[K" if sys.stdout.isatty() else ""
+
+    def report() -> None:
+        while not ended.wait(PROGRESS_S):
+            minutes, seconds = divmod(round(time.monotonic() - began), 60)
+            print(f"{clear}  {what} ({minutes}:{seconds:02})", flush=True)
+
+    thread = threading.Thread(target=report)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
 
 
 def write_shell_script(name: str) -> Path:

@@ -87,6 +87,7 @@ def postgres() -> PostgresPod:
 
 def test_make_kube_ends_with_an_append_from_a_pod(make_kube: str) -> None:
     assert '{"seq":1,' in make_kube
+    assert "Still preparing Kubernetes" in make_kube
     assert "Where is my order?" in kubectl("contextstore", "window", "demo", "hello")
 
 
@@ -103,18 +104,25 @@ def test_make_kube_uses_a_context_if_asked_and_keeps_its_cluster() -> None:
     assert DEMO.pods() == before
 
 
-def test_the_commands_of_readme_give_a_ready_cluster(postgres: PostgresPod) -> None:
+def test_the_commands_of_readme_end_with_a_message_from_postgres() -> None:
     script = block_with("make kube", "README.md", "sh")
     start, commands = script.split("\n", 1)
     assert start == "make kube && . build/kube/contextstore/env"
 
-    shell(commands)
+    output = shell(f"trap 'kill $(jobs -p)' EXIT\n{commands}")  # The trap ends the port-forward.
 
-    (chats := Cluster("default", "chats", IMAGE)).wait_ready(5)
-    assert chats.ask("PUT", "/contexts/new", {})[1]["token_budget"] == 32_000, "the policy applies"
-    check_archive("chats", postgres, "contextstore")
-    assert "chats" in kubectl("get", "configmap", "-l", "grafana_dashboard=1", "-o", "name")
-    kubectl("delete", "contextpolicy/support", "contextcluster/chats")
+    assert re.search(r"user +\| Hello, Postgres", output)
+    assert kubectl("get", "ctxc", "-A", "-o", "jsonpath={.items[*].metadata.name}") == "demo"
+    DEMO.wait_ready(5)
+    assert DEMO.ask("GET", "/contexts/chat-42")[1]["token_budget"] == 32_000, "the policy applies"
+    assert "demo" in kubectl("get", "configmap", "-l", "grafana_dashboard=1", "-o", "name")
+
+    # The next tests expect a cluster that has never had more than three nodes.
+    kubectl("delete", "contextpolicy/support")
+    DEMO.delete()
+    kubectl("delete", "pvc,configmap,secret", "-l", "app.kubernetes.io/instance=demo")
+    kubectl("apply", "-f", str(EXAMPLES / "minimal.yaml"))
+    DEMO.wait_ready(3)
 
 
 def check_archive(cluster: str, postgres: PostgresPod, schema: str) -> None:
@@ -165,7 +173,7 @@ def test_every_example_runs_after_install_yaml(postgres: PostgresPod, tmp_path: 
     files = set(EXAMPLES.glob("*.yaml")) - {EXAMPLES / "production.yaml"}  # test_production.py
     for file in sorted(files, key=lambda file: (file.stem == "app", file)):
         for name in kubectl("apply", "-f", str(file), "-o", "name").split():
-            if not name.startswith("secret/"):
+            if not name.startswith(("secret/", "service/")):
                 goal = "Complete" if name.startswith("job") else "Ready"
                 kubectl("wait", f"--for=condition={goal}", name, "--timeout=240s", timeout_s=250)
     check_archive("archived", postgres, "archived")

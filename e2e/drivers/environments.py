@@ -238,6 +238,12 @@ class Localkube:
     def minio_image(self) -> str:
         return self.build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
 
+    def load_trial_postgres(self) -> None:
+        """Provide the image of examples/kubernetes/trial-postgres.yaml, which kind would pull."""
+        folder = LOCALKUBE.parent / "postgres"
+        dockerfile = (folder / "Dockerfile").read_text()
+        self.build("docker.io/library/postgres:15-bookworm", dockerfile, folder)
+
     def faults(self) -> Faults | None:
         return LocalkubeFaults(self._run)
 
