@@ -9,6 +9,7 @@ silent.
 import asyncio
 import logging
 from contextlib import suppress
+from itertools import chain
 
 import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
@@ -150,6 +151,8 @@ class Manager:
         self._environment, self._namespaces = environment, namespaces
         self._loops: dict[Key, _ClusterLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._conditions: dict[str | None, list[tuple[str, ...]]] = {}
+        """The last listed conditions by namespace, so that a failed listing ends no alert."""
         self._scanned_at: float | None = None
         """When the last scan ended; None before the first, while another operator leads."""
         self.metrics = Metrics()
@@ -196,7 +199,6 @@ class Manager:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _scan(self) -> None:
-        conditions: list[tuple[str, ...]] = []
         for namespace in self._namespaces or (None,):
             try:
                 for value in await self._environment.kube.list("ContextCluster", namespace):
@@ -209,7 +211,7 @@ class Manager:
                 await self._report_orphans(namespace)
                 records = Records(self._environment.kube, self._environment.now)
                 await records.report_orphans(namespace, self._loops)
-                conditions += await self._read_conditions(namespace)
+                self._conditions[namespace] = await self._read_conditions(namespace)
             except KubeError as problem:
                 # The namespace may be gone, or the API server down. A restart would not help.
                 logger.warning(
@@ -219,7 +221,7 @@ class Manager:
                     extra={"event": "clusters_not_listed"},
                 )
         self.metrics.conditions.clear()  # A deleted resource must not keep its alert.
-        for labels in conditions:
+        for labels in chain.from_iterable(self._conditions.values()):
             self.metrics.conditions.labels(*labels).set(1)
         self._scanned_at = self._environment.clock()
 
