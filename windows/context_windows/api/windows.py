@@ -25,10 +25,13 @@ from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.history_replay import Checkpoint, Replay, StoredCheckpoint
 from context_windows.compaction.plan import needs_compaction, over_budget_reason
 from context_windows.errors import InvalidInputError
+from context_windows.formats.turns import RECEIVED_TEXT
+from context_windows.messages.parts import TEXT
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.histories import NO_TIME, History
 from context_windows.preparation.new_messages import read_message
 from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.tokens.rates import inserted_answer_tokens
 from context_windows.window.items import MessageItem
 from context_windows.window.window import Window, text_bytes
 
@@ -77,7 +80,26 @@ def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) ->
     invalid message."""
     given = Messages(given_messages(messages), settings, cache)
     prepared = map(given.prepared, range(len(given)))
-    return settings.reserved_tokens + sum([each.tokens for each in prepared if not each.hidden])
+    tokens, previous = settings.reserved_tokens, None
+    for message in (each for each in prepared if not each.hidden):
+        if not (previous and _is_inserted_answer(message, previous, settings)):
+            tokens += message.tokens
+        previous = message
+    return tokens
+
+
+def _is_inserted_answer(
+    message: PreparedMessage, previous: PreparedMessage, settings: Settings
+) -> bool:
+    """Whether this is the filler that `fit` puts after tool results for a chat template. The count
+    of each result already includes it."""
+    return (
+        any(part.ended for part in previous.parts)
+        and inserted_answer_tokens(settings.model) > 0
+        and (message.role, len(message.parts)) == ("assistant", 1)
+        and message.parts[0].kind == TEXT
+        and b'"text":"%b"' % RECEIVED_TEXT.encode() in message.fields
+    )
 
 
 def fitted_window(

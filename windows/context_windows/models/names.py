@@ -36,6 +36,11 @@ def read_name(name: str) -> Name:
     return _read_name(name[:NAME_CHARACTERS_MAX])
 
 
+def has_known_family(plain: str) -> bool:
+    """Whether a normalized name begins with a family of models, such as `claude` or `qwen`."""
+    return re.match(_FAMILY, plain) is not None
+
+
 _FAMILY = (
     "(?:aya|claude|codestral|command|deepseek|devstral|gemini|gemma|glm|gpt|granite|grok|inkling"
     "|kimi|laguna|lfm|llama|magistral|minimax|ministral|mi[sx]tral|muse|nemotron|o[1-9]|olmo|phi"

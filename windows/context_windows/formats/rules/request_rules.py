@@ -20,6 +20,7 @@ from typing import NamedTuple
 from context_windows.messages.parts import Piece, Signature, envelope_of
 from context_windows.messages.rewrites import Rewrite, is_overtaken
 from context_windows.messages.shapes import Message, Part, source_format, string_or_empty
+from context_windows.models.aliases import are_known_to_differ
 from context_windows.models.catalog import NO_MODEL, Model, model_profile, profile_of
 from context_windows.models.profiles import CallIds, ModelProfile, RequestRules, SystemMessages
 
@@ -114,7 +115,9 @@ def _find_rules(format: str, model: ModelProfile) -> Rules:
 def _model_rules(format: str, model: ModelProfile) -> RequestRules:
     """Return the model's rules, including the restrictions that a chat template implies."""
     rules = model.rules
-    if format in _OF_ONE_PROVIDER and not model.is_known:
+    # A name that says nothing is most likely a deployment on Azure, if it takes OpenAI's items.
+    is_deployment = format == "openai-responses" and model.is_unidentified
+    if is_deployment or (format in _OF_ONE_PROVIDER and not model.is_known):
         return replace(rules, chat_template=False, parallel_calls=True, reasoning_field="")
     if not rules.chat_template:
         return rules
@@ -245,10 +248,9 @@ class Target(NamedTuple):
         return self.model if is_alias else named
 
     def is_other_writer(self, message: Message) -> bool:
-        """Whether the message's metadata names a different model than the request's as its
-        author."""
+        """Whether the message's metadata names an author that cannot be the request's model."""
         writer = self._writer(message)
-        return bool(self.model.name) and writer is not None and writer.name != self.model.name
+        return writer is not None and are_known_to_differ(writer, self.model)
 
     def reads(self, signature: Signature, piece: Piece) -> bool:
         """Whether the model will accept a signature, the token by which a provider verifies earlier
@@ -272,7 +274,7 @@ class Target(NamedTuple):
         if writer is None:
             return True
         if self.model.name:
-            return writer.name == self.model.name
+            return not are_known_to_differ(writer, self.model)
         return writer.provider == signature.provider
 
     def _is_before_rewrite(self, message: Message, position: int) -> bool:
@@ -298,7 +300,7 @@ class Target(NamedTuple):
             return True
         if writer is None:
             return self.model.provider in ("anthropic", "openai")
-        return writer.has_maker_of(self.model)
+        return writer.has_maker_of(self.model) or not are_known_to_differ(writer, self.model)
 
 
 @lru_cache(maxsize=1024)
