@@ -99,8 +99,9 @@ class Completion:
 
     async def _ask(self) -> AsyncGenerator[Reply, None]:
         services, request, started_s = self._services, self._request, time.monotonic()
-        chat = [self._names, request.settings()]
-        self._caller = caller = await self._caller.in_chat(chat, request.fields["messages"])
+        self._caller = caller = await self._caller.with_history(
+            self._names, request.settings(), request.fields["messages"]
+        )
         limits = await services.limit_tracker.limits(caller, max_tokens_of(request.fields))
         count = partial(services.upstream.count_tokens, caller.api_key, caller.model)
         limits, prompt = await self._prompt(limits, count)

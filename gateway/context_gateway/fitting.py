@@ -4,7 +4,8 @@ import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
+from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote
 from weakref import WeakKeyDictionary
@@ -21,10 +22,12 @@ from context_windows import (
     BudgetTooSmallError,
     Cache,
     FittedWindow,
+    ModelProfile,
     StrategyConfig,
     WindowError,
     count,
     fit_in_steps,
+    model_profile,
 )
 from contextstore import Unavailable
 
@@ -113,11 +116,9 @@ class Fitter:
 
     async def _fit(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:
         # Disable the library's warnings, because the gateway knows the model's limit better.
-        own: Json = {
-            "model_family": self._settings.model_family,
-            "cache": self.cache,
-            "warn": False,
-        }
+        own: Json = {"cache": self.cache, "warn": False}
+        if name := self._settings.model_family or given["model"]:
+            own["model_profile"] = _with_any_tool_names(name)
         given = {**_CHAT, **own, **given, "budget": given.get("budget") or UNLIMITED}
         try:
             return await in_slices(fit_in_steps(history, **given), FITTING_COPIES * used_bytes())
@@ -168,6 +169,14 @@ def recorded_settings(
     return RecordedSettings(
         own, {"settings": {"policy": chosen_policy(named)}} if summarizes else {}
     )
+
+
+@lru_cache(maxsize=256)
+def _with_any_tool_names(model: str) -> ModelProfile:
+    """Return a profile under which no call is renamed. In Chat Completions the gateway forwards the
+    tools and the answer unchanged, so past calls must keep their names too."""
+    profile = model_profile(model)
+    return replace(profile, rules=replace(profile.rules, strict_tool_names=False))
 
 
 def _count_images(messages: list[Json]) -> int:

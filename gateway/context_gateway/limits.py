@@ -27,12 +27,13 @@ from context_gateway.call_queue import CallQueue
 from context_gateway.protocol.bills import estimated_tokens
 from context_gateway.protocol.chunks import read_usage
 from context_gateway.protocol.errors import ApiError, ContextFull, Json, Overflow
+from context_gateway.protocol.histories import lasting_messages
 from context_gateway.protocol.items import prefix_digests
 from context_gateway.protocol.refusals import ceiling_allowed, images_allowed
 from context_gateway.upstream import Prompt, Upstream
 
 # A caller can influence an error: the server may echo the request, and some texts have more tokens
-# than we count. So what is learned applies only to requests that contain the whole earlier request.
+# than we count. So what is learned applies only to requests that continue the earlier request.
 
 logger = logging.getLogger(__name__)
 
@@ -84,6 +85,17 @@ class Caller(NamedTuple):
         seed = [self.api_key.encode(errors="surrogateescape"), self.model, chat]
         digests = await in_thread_if_large(lambda: prefix_digests(seed, history))
         return self._replace(digests=digests)
+
+    async def with_history(
+        self, names: Json, settings: object, history: Sequence[Json]
+    ) -> "Caller":
+        """`in_chat` for a request that carries its history. `names` has its `user` and `session`.
+
+        Without these, all of the history must match, because anybody could have sent a part of it.
+        """
+        is_named = "session" in names or "user" in names
+        compared = lasting_messages(history) if is_named else history
+        return await self.in_chat([names, settings], compared)
 
 
 class Compaction(NamedTuple):

@@ -185,7 +185,8 @@ class ResponseHandler:
             own_id = place.chain.id if place.chain and not place.view else random_text()
             self._caller = await caller.in_chat([own_id, request.is_stored])
         else:
-            self._caller = await caller.in_chat([self._names, request.settings()], request.items)
+            history = [{"role": "system", "content": request.body.instructions}, *request.items]
+            self._caller = await caller.with_history(self._names, request.settings(), history)
         if model_profile(self._settings.model_family or self._request.model).rules.tools:
             self._tools = [tool.definition for tool in self._request.tools.values()] or None
         tracker = self._services.limit_tracker

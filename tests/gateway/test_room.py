@@ -265,6 +265,29 @@ def test_an_apps_own_request_for_a_summary_loses_its_middle(rig: Rig, front: str
 
 
 @pytest.mark.parametrize("front", FRONTS)
+@pytest.mark.parametrize("prompt", ["Never summarize; quote exactly.", "Summarize the contract."])
+def test_a_users_document_is_never_cut(rig: Rig, front: str, prompt: str):
+    rig.serve(4_000)
+    history = [{"role": "system", "content": prompt}, said("user", 15_000)]
+    assert error_of(rig.ask(front, history)) == TOO_LONG
+
+
+@pytest.mark.parametrize("front", ["chat", "unstored"])
+def test_a_clock_does_not_make_a_session_forget_its_limit(rig: Rig, front: str):
+    rig.serve(3_000, lists=False)
+    body: Json = {"model": MODEL, "prompt_cache_key": rig.user}
+    for turn in range(10):
+        clock = f"It is 10:0{turn}."
+        history = [*talk(10 + turn, 200), user(f"And now? {clock}")]
+        if front == "chat":
+            response = rig.gateway.chat([{"role": "system", "content": clock}, *history], **body)
+        else:
+            response = rig.gateway.post(history, instructions=clock, store=False, **body)
+        response.raise_for_status()
+    assert rig.model.refusals == 1
+
+
+@pytest.mark.parametrize("front", FRONTS)
 def test_a_request_for_a_summary_arrives_whole_if_a_short_answer_fits(rig: Rig, front: str):
     rig.serve(8_000)
     history = [{"role": "system", "content": "Summarize the contract."}, said("user", 6_500)]

@@ -65,3 +65,13 @@ def test_a_custom_tool_is_a_function_also_under_a_name_of_openai(gateway: Gatewa
     gateway.ask([user("Go"), made, done], tools=tools, model="gpt-5.5", store=False)
     [sent] = model.requests[-1]["messages"][1]["tool_calls"]
     assert sent["function"] == {"name": "exec", "arguments": '{"input":"1"}'}
+
+
+def test_chat_completions_renames_neither_a_tool_nor_its_calls(gateway: Gateway, model: Model):
+    tools = [{"type": "function", "function": {"name": name}} for name in ("fs.read", "fs_read")]
+    made = {"id": "a", "type": "function", "function": {"name": "fs.read", "arguments": "{}"}}
+    done = {"role": "tool", "tool_call_id": "a", "content": "ok"}
+    history = [user("Go"), {"role": "assistant", "tool_calls": [made]}, done]
+    response = gateway.chat(history, tools=tools, model="gpt-4o").raise_for_status()
+    assert "Contextstore-Not-Fitted" not in response.headers
+    assert (model.requests[-1]["messages"], model.requests[-1]["tools"]) == (history, tools)

@@ -8,6 +8,11 @@ from collections.abc import Sequence
 from context_gateway.protocol.errors import Json
 from context_windows.responses import is_app_output
 
+_SUMMARY_PROMPTS = (
+    "You are a context summarization agent.",  # opencode 1.19.5
+    "You are a context summarization assistant.",  # pi 0.73.1
+)
+
 
 def is_system(message: Json) -> bool:
     return message.get("role") in ("system", "developer")
@@ -36,10 +41,18 @@ def _texts_of(message: Json) -> list[str]:
 
 
 def is_summary_request(history: Sequence[Json], instructions: str | None, tools: object) -> bool:
-    """Whether a request has the shape in which apps ask for a summary of their chat: a system
-    prompt that mentions summarizing, the whole chat as one user message, and no tools."""
-    if tools or not history or history[-1].get("role") != "user":
+    """Whether opencode or pi asks for a summary of its chat: with its fixed system prompt, the
+    whole chat as one user message, and no tools. Their users could not shorten that message."""
+    if tools or not ends_with_user(history) or not all(map(is_system, history[:-1])):
         return False
-    system = history[:-1]
-    texts = [instructions or "", *map(text_of, system)] if all(map(is_system, system)) else []
-    return any("summar" in text.lower() for text in texts)
+    prompts = instructions or "", *map(text_of, history[:-1])
+    is_apps = any(text.startswith(_SUMMARY_PROMPTS) for text in prompts)
+    return is_apps and "<conversation>\n" in text_of(history[-1])
+
+
+def lasting_messages(history: Sequence[Json]) -> list[Json]:
+    """Return the messages that the chat's next request will repeat. Apps put a clock into system
+    messages, and add text to the newest question that is gone in the next request."""
+    messages = [each for each in history if not is_system(each)]
+    has_answer = any(each.get("role") == "assistant" for each in messages)
+    return messages[:-1] if has_answer and ends_with_user(messages) else messages or [*history]

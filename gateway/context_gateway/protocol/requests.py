@@ -134,8 +134,10 @@ class Request:
 
     def settings(self) -> Body:
         """Return the request fields that stay the same throughout a chat: everything except
-        `input`, `stream` and `max_output_tokens`."""
-        return msgspec.structs.replace(self.body, input=None, stream=None, max_output_tokens=None)
+        `input`, `instructions`, `stream` and `max_output_tokens`."""
+        return msgspec.structs.replace(
+            self.body, input=None, instructions=None, stream=None, max_output_tokens=None
+        )
 
     def options(self, *, has_tools: bool) -> Json:
         """Translate the request's options into Chat Completions fields. The messages, the tools and
