@@ -222,7 +222,9 @@ class _LeftOut:
                     if item.tokens <= POSTSCRIPT_TOKENS_MAX and previous == item.seq - 1:
                         self._questions[item.seq] = previous
                     previous = item.seq
-            elif item.is_question() and (typed := [*typed_texts([item], with_calls)]):
+            elif item.is_question() and (
+                typed := [*typed_texts([item], with_calls, reads_authors=True)]
+            ):
                 if (name := speaker_name(item)) != speaker:
                     question, speaker = previous, name
                 quotable = [each for each in typed if each.is_quotable]

@@ -12,13 +12,19 @@ from itertools import islice, takewhile
 
 from context_windows.compaction.gap_notes import NOTE_TOKENS_MIN, longest_quote
 from context_windows.compaction.kept_units import TASK_SHARE, KeptUnits
-from context_windows.compaction.relied_on import first_reads, settings_in_force, tool_searches
+from context_windows.compaction.relied_on import (
+    first_reads,
+    marked_in_force,
+    settings_in_force,
+    tool_searches,
+)
 from context_windows.compaction.shortening import find_steps
 from context_windows.compaction.user_requests import (
     OPENING_MAX,
     Turn,
     denied_calls,
     find_turns,
+    metadata_text,
     speaker_name,
     typed_texts,
 )
@@ -39,6 +45,8 @@ QUESTION_TOKENS = 80
 REPLIES_SHARE = 0.15
 """Maximum fraction of the window for the earlier steps in which a person denied or answered a
 call."""
+IN_FORCE_SHARE = 0.4
+"""Maximum fraction of the window for the messages that an app has marked with `in_force`."""
 DOCUMENT_SHARE = 0.7
 """Maximum fraction of the window for all kept messages, if the newest long request needs more than
 `TASK_SHARE`. A chat about one document is of no use without it."""
@@ -78,6 +86,7 @@ class KeptConversation(KeptUnits):
         self.keep_opening()
         self._keep_first(exchanges)
         self._keep_replies(turns)
+        self._keep_in_force()
         for units in tool_searches(items, analysis):
             self._keep_steps(units, self._call_ids(units), DOCUMENT_SHARE)
         self.keep_plans()
@@ -93,7 +102,7 @@ class KeptConversation(KeptUnits):
             spoken = [unit for unit in units if unit and unit.positions[0] >= start]
             if spoken and exchanges[-1].answer:
                 exchanges.append(Exchange())
-            if turn.request in spoken and self._first(spoken[0]).role == "user":
+            if turn.request in spoken and self._is_from_user(spoken[0]):
                 exchanges[-1].requests.append(spoken[0])
             responses = filter(self._is_response, reversed(spoken))
             if answer := [*islice(takewhile(self._is_answer, responses), ANSWER_MESSAGES_MAX)]:
@@ -181,6 +190,17 @@ class KeptConversation(KeptUnits):
             if ids and self._keep_steps([unit], ids, share_max or DOCUMENT_SHARE):
                 share_max = share_max or min(TASK_SHARE, self._task_share + REPLIES_SHARE)
 
+    def _keep_in_force(self) -> None:
+        """Keep whole what the app says still applies, such as an agent's state or a skill."""
+        share_max = min(DOCUMENT_SHARE, self._task_share + IN_FORCE_SHARE)
+        for unit, call_ids in marked_in_force(self.items, self.analysis):
+            if call_ids:
+                self._keep_steps([unit], call_ids, share_max)
+            elif not unit.in_prefix and unit not in self.analysis.whole:
+                share = self._whole_share(unit) - (self._least_share(unit) if unit.floor else 0)
+                if self._take([unit], share, share_max, NOTE_TOKENS_MIN):
+                    self.analysis.whole.append(unit)
+
     def _keep_unquotable(self, exchanges: Sequence[Exchange]) -> None:
         """Keep the requests that no quote could replace, such as pasted documents, newest first."""
         by_speaker = defaultdict[str, list[tuple[Unit, list[Unit]]]](list)
@@ -249,14 +269,19 @@ class KeptConversation(KeptUnits):
 
     def _is_quotable(self, request: Unit) -> bool:
         item = self._first(request)
-        typed = [*typed_texts([item], self.analysis.has_calls)]
+        typed = [*typed_texts([item], self.analysis.has_calls, reads_authors=True)]
         tokens = sum([min(item.parts[each.part].tokens, len(each.text.encode())) for each in typed])
         return tokens <= longest_quote(self.room) and all(each.is_quotable for each in typed)
+
+    def _is_from_user(self, unit: Unit) -> bool:
+        item = self._first(unit)
+        return item.role == "user" or metadata_text(item, "written_by") == "user"
 
     def _is_response(self, unit: Unit) -> bool:
         """Whether the model wrote this. A change of settings may have its role too."""
         item = self._first(unit)
-        return item.role == "assistant" and any(info.kind != OTHER for info in item.parts)
+        is_models = item.role == "assistant" and not self._is_from_user(unit)
+        return is_models and any(info.kind != OTHER for info in item.parts)
 
     def _is_answer(self, unit: Unit) -> bool:
         last = self.items[unit.positions[-1]]

@@ -252,6 +252,7 @@ class Plan:
             rules, notes = KeptConversation, self.notes or list_entries(items)
             analysis.gaps = sorted([entry.seq for entry in with_key(notes, GAP)])
             analysis.has_calls = has_calls(items, notes)
+            analysis.reads_authors = True
         limits = max(1, room), max(1, self.items_max), max(1, self.bytes_max)
         if strategy.is_auto:
             auto = rules(items, analysis, *limits)
@@ -770,11 +771,9 @@ def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> 
     last_user = analysis.last_user
     if last_user is None or not plan.strategy.is_auto:
         return last_user
-    return (
-        last_user
-        if any(typed_texts([window.items[last_user.positions[0]]], analysis.has_calls))
-        else None
-    )
+    item = window.items[last_user.positions[0]]
+    is_typed = any(typed_texts([item], analysis.has_calls, analysis.reads_authors))
+    return last_user if is_typed else None
 
 
 def _tokens_of(units: Iterable[Unit]) -> int:

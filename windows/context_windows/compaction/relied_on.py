@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from context_windows.compaction.user_requests import metadata_text
 from context_windows.formats.turns import unknown_fields
 from context_windows.formats.writing.preamble import referenced_tools
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, encode_json
@@ -36,6 +37,16 @@ def settings_in_force(items: Sequence[Item], analysis: Analysis) -> Iterator[Uni
         if new := {name for name, value in object_or_empty(settings).items() if value} - seen:
             seen |= new
             yield unit
+
+
+def marked_in_force(items: Sequence[Item], analysis: Analysis) -> Iterator[tuple[Unit, set[str]]]:
+    """Yield the newest message for each value of `in_force` in the metadata, newest first, with the
+    call ids of its results."""
+    seen = {""}
+    for item, unit in zip(reversed(items), reversed(analysis.unit_of), strict=True):
+        if (key := metadata_text(item, "in_force")) not in seen:
+            seen.add(key)
+            yield unit, {info.call_id for _, info in item.active_parts() if info.ended}
 
 
 def tool_searches(items: Sequence[Item], analysis: Analysis) -> Iterator[list[Unit]]:

@@ -7,9 +7,10 @@ A *request* is text that a user has written. It is usually a user message, but s
 as the result of a tool that asks the user. Conversely, many user messages are not requests, because
 apps use that role for the output of commands and for their own notices.
 
-Each app marks such generated text in its own way. Text without a known mark counts as a request, so
-a mistake keeps too much rather than too little. All patterns are ASCII, so that every version of
-Python gives the same result.
+An app can name the author with `written_by` in a message's metadata. Otherwise we look for the
+marks that known apps put in generated text. Text without one counts as a request, so a mistake
+keeps too much rather than too little. All patterns are ASCII, so that every version of Python gives
+the same result.
 """
 
 import re
@@ -126,7 +127,8 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
             gaps_passed = gaps
             turns.append(Turn(None))
         unit_items = [items[position] for position in unit.positions]
-        if text := "\n".join([typed.text for typed in typed_texts(unit_items, analysis.has_calls)]):
+        typed = typed_texts(unit_items, analysis.has_calls, analysis.reads_authors)
+        if text := "\n".join([each.text for each in typed]):
             turns.append(Turn(unit, text))
         elif first.role == "user" and turns[-1].steps:
             turns[-1].steps[-1].append(unit)
@@ -182,18 +184,33 @@ def _whole_text(item: MessageItem) -> str:
     return _text_in(msgspec.json.decode(item.original)["parts"])
 
 
-def typed_texts(items: Sequence[Item], has_calls: bool = False) -> Iterator[Typed]:
+def typed_texts(
+    items: Sequence[Item], has_calls: bool = False, reads_authors: bool = False
+) -> Iterator[Typed]:
     """Yield the texts in these items that a user wrote, rather than an app or a tool. A reply to a
     tool that asks the user is found only if the tool call is among the items. `has_calls` says
-    that the conversation has real tool calls."""
+    that the conversation has real tool calls, and `reads_authors` that `written_by` counts."""
     asking = set[str]()
     for item in items:
-        if type(item) is not MessageItem or (item.is_plain and item.role != "user"):
+        if type(item) is not MessageItem:
+            continue
+        author = metadata_text(item, "written_by") if reads_authors else ""
+        if author == "user":
+            yield from _all_texts(item)
+        if author in ("user", "tool") or (item.is_plain and item.role != "user"):
             continue
         calls = (info for info in item.parts if info.kind in (CALL, CALL_AND_RESULT))
         asking.update(info.call_id for info in calls if _ASKING_TOOL.search(info.name))
         if _may_have_typed_text(item, asking):
             yield from _typed_in(item, asking, has_calls)
+
+
+def metadata_text(item: Item, name: str) -> str:
+    """Return a field of the message's `metadata`, or "" if it is missing or is not a string."""
+    if type(item) is not MessageItem or b'"%b"' % name.encode() not in item.original:
+        return ""
+    value = msgspec.json.decode(item.original)["metadata"].get(name)
+    return value if isinstance(value, str) else ""
 
 
 def speaker_name(item: Item) -> str:
@@ -244,6 +261,14 @@ def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
     if any(info.kind != CALL and info.call_id in asking for info in item.parts):
         return True
     return b'"The user d' in item.original  # Both `_REFUSAL` and `_DENIAL` begin like this.
+
+
+def _all_texts(item: MessageItem) -> Iterator[Typed]:
+    """Yield the texts of a message that is marked as the user's. In another role it may be a
+    transcript that also has the output of tools, so it must not be quoted."""
+    for position, part in enumerate(msgspec.json.decode(item.original)["parts"]):
+        if item.parts[position].kind == TEXT and (text := part["text"].strip(" \t\r\n")):
+            yield Typed(item, position, text, is_certain=item.role == "user", is_result=False)
 
 
 def _typed_in(item: MessageItem, asking: Container[str], has_calls: bool) -> Iterator[Typed]:

@@ -347,6 +347,8 @@ class Analysis(msgspec.Struct, eq=False):
     """The tokens that are needed to mark the gaps between the kept messages."""
     gaps: Sequence[int] = ()
     """The ascending sequence numbers of evicted requests, at least one for each gap."""
+    reads_authors: bool = False
+    """Whether `written_by` in a message's metadata counts. The previous rules ignore it."""
     has_calls: bool = False
     """Whether the conversation is known to have real tool calls."""
 
