@@ -89,20 +89,6 @@ async def test_each_run_searches_only_its_own_history() -> None:
         await Runner.run(agent, "Well?", run_config=config(None))
 
 
-async def test_a_conversation_that_openai_keeps_is_rejected() -> None:
-    class Stored(Searching):
-        async def get_response(self, *others: Any, **named: Any) -> Any:
-            response = await super().get_response(*others, **named)
-            response.response_id = "resp_1"
-            return response
-
-    window = WindowFilter(budget=1500)
-    tools: Any = window.history_tools
-    agent = Agent("a", model=Stored(), tools=tools)
-    with pytest.raises(UserError, match="Remove previous_response_id"):
-        await Runner.run(agent, "Well?", run_config=config(window), auto_previous_response_id=True)
-
-
 def test_the_option_for_history_tools_says_what_to_do_instead() -> None:
     options: Any = {"history_tools": True}
     with pytest.raises(TypeError, match=r"Agent\(tools="):

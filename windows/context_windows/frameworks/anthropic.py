@@ -22,9 +22,15 @@ from context_windows import (
     HistoryTools,
     InvalidInputError,
     count,
-    fit,
+)
+from context_windows.formats.writing.cache_breakpoints import (
+    ANTHROPIC,
+    Breakpoints,
+    count_breakpoints,
+    with_breakpoints,
 )
 from context_windows.frameworks import MiddlewareOptions, check_options
+from context_windows.frameworks._requests import fit_request
 
 _RESULTS_BYTES_MAX = 8 << 20
 """The memory for results of the history tools, unless the caller gives a `cache`."""
@@ -94,13 +100,12 @@ class WindowMiddleware(Middleware):
         if self._has_history_tools:
             messages = _with_history_results(messages, self._results)
             tools = _with_history_tools(tools or [])
+            body = {**body, "messages": messages, "tools": tools}
         options = self._options.copy()
-        if body.get("cache_control"):  # A fifth cache breakpoint would be an error.
-            options["cache_marks"] = False
         output_format = (body.get("output_config") or {}).get("format")
         if output_format and (budget := options.get("budget")):
             options["budget"] = max(1, budget - self._tokens(output_format, body["model"]))
-        window = fit(
+        window, chosen = fit_request(
             messages,
             model=body["model"],
             format="anthropic",
@@ -110,7 +115,14 @@ class WindowMiddleware(Middleware):
         )
         if self._on_window:
             self._on_window(window)
-        return request.copy(body={**body, **window.request})
+        if chosen is not None:
+            body = {**body, "messages": chosen}
+            if messages[0]["role"] == "system" and window.request.get("system"):
+                body["system"] = window.request["system"]  # The window has moved that message here.
+        # Beside a top-level breakpoint, a fifth one would be an error.
+        if options.get("cache_marks", True) and not body.get("cache_control"):
+            body = _with_breakpoints(body)
+        return request.copy(body=body)
 
     def _tokens(self, output_format: object, model: str) -> int:
         """Count the schema of a structured output, which Claude reads as instructions."""
@@ -122,6 +134,16 @@ class WindowMiddleware(Middleware):
             model_profile=self._options.get("model_profile"),
             tokenizer=self._options.get("tokenizer"),
         )
+
+
+def _with_breakpoints(body: dict[str, Any]) -> dict[str, Any]:
+    system = [{"role": "system", "content": body["system"]}] if body.get("system") else []
+    before = Breakpoints(ANTHROPIC, used=count_breakpoints(body.get("tools")))
+    elements = [*system, *body["messages"]]
+    marked, _ = with_breakpoints(before, "anthropic", elements, 0, is_first=True)
+    if system:
+        body = {**body, "system": marked.pop(0)["content"]}
+    return {**body, "messages": marked}
 
 
 def _calls_model(request: APIRequest) -> bool:

@@ -4,7 +4,10 @@ config = RunConfig(call_model_input_filter=WindowFilter(budget=32_000))
 await Runner.run(agent, question, session=session, run_config=config)
 """
 
+import inspect
 import json
+import warnings
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from itertools import groupby
@@ -18,22 +21,30 @@ from agents import (
     Handoff,
     RunContextWrapper,
     UserError,
+    get_conversation_history_wrappers,
     handoff,
 )
 from agents.models import get_default_model
 from agents.run import CallModelData, ModelInputData
+from agents.tool import DEFAULT_APPROVAL_REJECTION_MESSAGE
 from agents.tool_context import ToolContext
 from anyio import to_thread
 
-from context_windows import FittedWindow, HistoryTools, fit
+from context_windows import FittedWindow, FitWarning, HistoryTools
+from context_windows.formats.writing.cache_breakpoints import OPENAI, Breakpoints, with_breakpoints
 from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
 from context_windows.frameworks._parts import Json, fit_parts, profile_of
+from context_windows.frameworks._requests import fit_request, is_untouched
+from context_windows.messages.parts import NO_OUTPUT
 
 _CHAT_ID = "__fake_id__"
 """The id that the SDK gives to all items from APIs other than OpenAI's Responses API."""
 
 _BREAKPOINT = "prompt_cache_breakpoint"
 """The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
+
+_REJECTIONS_MAX = 10_000
+"""How many rejected calls a filter remembers. The SDK forgets them when their run ends."""
 
 _history: ContextVar[Sequence[Json]] = ContextVar("history", default=())
 """The whole input of the model call whose tools are running. The SDK does not give it to tools."""
@@ -69,6 +80,7 @@ class WindowFilter:
         self._model = model
         self._options = options
         self._on_window = on_window
+        self._rejections = deque[int](maxlen=_REJECTIONS_MAX)
         self.history_tools = [self._tool(**each["function"]) for each in HistoryTools.definitions()]
         """The tools `search_history` and `read_message`, with which the model can read what the
         window leaves out. Add them to the agent's `tools`."""
@@ -77,15 +89,39 @@ class WindowFilter:
         """Return the window of one call's input."""
         if _lacks_its_calls(call.model_data.input):
             settings = "previous_response_id, auto_previous_response_id and conversation_id"
-            raise UserError(NEEDS_WHOLE_HISTORY.format(settings))
+            # An error would lose the results of tools that have already run.
+            warnings.warn(NEEDS_WHOLE_HISTORY.format(settings), FitWarning, stacklevel=2)
+            return call.model_data
         groups = _grouped(call.model_data.input)
-        messages = [_message_for_fit(group) for group in groups]
+        messages = [*self._marked(groups, _calling_run())]
         _history.set(messages)
         tools = await _tools(call.agent, call.context)
         window, fitted = await to_thread.run_sync(self._fit, call, groups, messages, tools)
         if self._on_window:
             self._on_window(window)
         return fitted
+
+    def _marked(
+        self, groups: list[list[Json]], run: RunContextWrapper[Any] | None
+    ) -> Iterator[Json]:
+        """Yield the message for each group, with metadata if it has a person's words."""
+        calls: dict[object, Json] = {}
+        rejections = set(self._rejections)
+        for group in groups:
+            message = _message_for_fit(group)
+            if _is_nested_history(message):
+                message["metadata"] = {"written_by": "user"}
+            elif _is_result(message) and isinstance(message.get("output"), str):
+                call_id = message.get("call_id")
+                key = hash((call_id, message["output"]))
+                if key in rejections:
+                    message["metadata"] = {"denied": True}
+                elif _is_rejection(message, calls.get(call_id, {}), run):
+                    message["metadata"] = {"denied": True}
+                    self._rejections.append(key)
+            else:
+                calls.update({item["call_id"]: item for item in group if "call_id" in item})
+            yield message
 
     def _fit(
         self,
@@ -98,17 +134,27 @@ class WindowFilter:
         model = self._model or _model_name(call.agent.model)
         arguments: Json = {"model": model, "instructions": instructions, "tools": tools}
         window: FittedWindow[Any]
-        if _is_from_chat_model(items):
+        profile = profile_of(model, self._options)
+        is_other_model = profile.provider != "openai" and all(map(_is_portable, items))
+        if is_other_model or _is_from_chat_model(items):
             # The format of the Responses API has no place for other providers' signatures.
             window = fit_parts(messages, **arguments, **self._options)
-            fitted = ModelInputData(list(_restored(groups, window)), instructions)
+            if is_untouched(window, self._options):
+                window.omitted = []
+            else:
+                items = list(_restored(groups, window))
         else:
-            window = fit(messages, format="openai-responses", **arguments, **self._options)
-            fitted = ModelInputData(window.messages, window.request.get("instructions"))
-        kind = profile_of(model, self._options).caching.breakpoints
-        takes_breakpoints = kind == "openai" or (kind == "anthropic" and "litellm/" in model)
-        if takes_breakpoints and self._options.get("cache_marks", True):
-            fitted = _with_breakpoints(fitted, in_conversation=kind == "anthropic")
+            window, chosen = fit_request(
+                messages, format="openai-responses", **arguments, **self._options
+            )
+            items = items if chosen is None else chosen
+        fitted = ModelInputData(items, instructions)
+        if self._options.get("cache_marks", True):
+            kind = profile.caching.breakpoints
+            if kind == OPENAI:
+                fitted.input = _with_openai_breakpoints(items)
+            elif kind == "anthropic" and "litellm/" in model:
+                fitted = _with_claude_breakpoints(fitted)
         return window, fitted
 
     def _tool(self, name: str, description: str, parameters: Json) -> FunctionTool:
@@ -150,10 +196,42 @@ def _tool_key(tool: Any) -> object:
     return tool.qualified_name if isinstance(tool, FunctionTool) else id(tool)
 
 
+def _calling_run() -> RunContextWrapper[Any] | None:
+    """Return the context of the run that is calling the filter, or None outside a run. Only that
+    object knows which calls were rejected, and the SDK does not pass it to a filter."""
+    frame = inspect.currentframe()
+    while frame and not frame.f_globals.get("__name__", "").startswith("agents."):
+        frame = frame.f_back
+    values = frame.f_locals.values() if frame else ()
+    return next((each for each in values if isinstance(each, RunContextWrapper)), None)
+
+
+def _is_nested_history(item: Json) -> bool:
+    """Whether this is the message into which `nest_handoff_history` has put the conversation."""
+    if item.get("role") != "assistant" or item.get("id"):
+        return False
+    start, end = get_conversation_history_wrappers()
+    text = "".join(block.get("text", "") for block in _input_blocks(item))
+    return f"\n{start}\n" in text and text.endswith(end)
+
+
+def _is_rejection(result: Json, call: Json, run: RunContextWrapper[Any] | None) -> bool:
+    """Whether a result is the message with which a person has rejected its call."""
+    if run is None or "name" not in call:
+        return result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE
+    namespace = call.get("namespace")
+    reason = run.get_rejection_message(call["name"], call["call_id"], tool_namespace=namespace)
+    return result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE)
+
+
 def _lacks_its_calls(items: Sequence[Json]) -> bool:
-    """Whether the input is only tool results, as when OpenAI keeps the conversation. The SDK does
-    not show that setting to a filter, and a window would drop these results."""
-    return bool(items) and all(str(item.get("type")).endswith("_output") for item in items)
+    """Whether the input has results but nothing from the model, as when OpenAI keeps the
+    conversation. The SDK does not show that setting to a filter."""
+    return all(map(_is_input, items)) and any(map(_is_result, items))
+
+
+def _is_result(item: Json) -> bool:
+    return str(item.get("type")).endswith(("_output", "_approval_response"))
 
 
 def _is_from_chat_model(items: Sequence[Json]) -> bool:
@@ -162,10 +240,16 @@ def _is_from_chat_model(items: Sequence[Json]) -> bool:
     return bool(next(answers, {}).get("id") == _CHAT_ID)
 
 
+def _is_portable(item: Json) -> bool:
+    """Whether none of OpenAI's rules about its reasoning and its own tools concern this item."""
+    if item.get("type") == "reasoning":
+        return bool(item.get("content"))  # Only open models show their reasoning.
+    return item.get("type") in (None, "message", "function_call", "function_call_output")
+
+
 def _is_input(item: Json) -> bool:
     """Whether an item was written by the app or by a tool, and not by the model."""
-    is_result = str(item.get("type")).endswith("_output")
-    return is_result or item.get("role") not in (None, "assistant")
+    return _is_result(item) or item.get("role") not in (None, "assistant")
 
 
 def _grouped(items: Sequence[Json]) -> list[list[Json]]:
@@ -227,7 +311,7 @@ def _restored(groups: list[list[Json]], window: FittedWindow[Any]) -> Iterator[J
         elif item.get("type") == "function_call_output":
             output = parts[0]["output"]
             output = _blocks(output, "input_text") if isinstance(output, list) else output
-            yield item if output == item["output"] else {**item, "output": output}
+            yield item if output in (item["output"], NO_OUTPUT) else {**item, "output": output}
         elif item and seq not in changed:
             yield item
         elif parts and item.get("type") != "reasoning":  # Its signature is for the whole text.
@@ -271,27 +355,38 @@ def _blocks(parts: list[Json], text_type: str) -> list[Json]:
     return [{**part, "type": text_type} if part["type"] == "text" else part for part in parts]
 
 
-def _with_breakpoints(fitted: ModelInputData, *, in_conversation: bool) -> ModelInputData:
-    """Add a cache breakpoint after the instructions, unless the input already has breakpoints.
+def _with_openai_breakpoints(items: list[Json]) -> list[Json]:
+    """Add the breakpoints of `fit`. The instructions cannot have one, so the first message does."""
+    marked, _ = with_breakpoints(Breakpoints(OPENAI), "openai-responses", items, 0, is_first=True)
+    if items and _is_input(items[0]) and not _has_breakpoints(items):
+        marked[0] = _with_breakpoint(items[0])
+    return marked
 
-    With `in_conversation`, also add one at the end, and one at the end of the previous request.
-    Claude looks only 20 blocks back for that prefix, which parallel calls can exceed.
-    """
+
+def _with_claude_breakpoints(fitted: ModelInputData) -> ModelInputData:
+    """Add cache breakpoints after the instructions, at the end, and at the end of the previous
+    request, unless the input already has some. Claude looks only 20 blocks back for that prefix,
+    which parallel calls can exceed."""
     items = list(fitted.input)
-    if any(_BREAKPOINT in block for item in items for block in _input_blocks(item)):
+    if _has_breakpoints(items):
         return fitted
-    positions = []
-    if fitted.instructions:  # Only an item can have a breakpoint.
-        items.insert(0, {"role": "system", "content": fitted.instructions})
-        positions.append(0)
-    if in_conversation:
-        is_input = [*map(_is_input, items), False]
-        positions += [at for at in range(len(items)) if is_input[at] and not is_input[at + 1]][-2:]
-    for at in positions:
-        if blocks := _input_blocks(items[at]):
-            blocks = [*blocks[:-1], {**blocks[-1], _BREAKPOINT: {"mode": "explicit"}}]
-            items[at] = {**items[at], "output" if "output" in items[at] else "content": blocks}
+    is_input = [*map(_is_input, items), False]
+    for at in [at for at in range(len(items)) if is_input[at] and not is_input[at + 1]][-2:]:
+        items[at] = _with_breakpoint(items[at])
+    if fitted.instructions:  # Only an item can have a breakpoint. LiteLLM sends both alike.
+        items.insert(0, _with_breakpoint({"role": "system", "content": fitted.instructions}))
     return ModelInputData(items, None)
+
+
+def _has_breakpoints(items: list[Json]) -> bool:
+    return any(_BREAKPOINT in block for item in items for block in _input_blocks(item))
+
+
+def _with_breakpoint(item: Json) -> Json:
+    if not (blocks := _input_blocks(item)):
+        return item
+    blocks = [*blocks[:-1], {**blocks[-1], _BREAKPOINT: {"mode": "explicit"}}]
+    return {**item, "output" if "output" in item else "content": blocks}
 
 
 def _input_blocks(item: Json) -> list[Json]:

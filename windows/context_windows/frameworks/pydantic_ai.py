@@ -7,9 +7,10 @@ the model reads of each part, and the window is rebuilt from the framework's own
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import replace
-from itertools import groupby
+from datetime import datetime
+from itertools import groupby, pairwise
 from typing import Any, NamedTuple, Unpack
 
 from anyio import to_thread
@@ -22,6 +23,8 @@ from pydantic_core import to_jsonable_python
 from context_windows import FittedWindow, HistoryTools, InvalidInputError
 from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
 from context_windows.frameworks._parts import Json, fit_parts
+from context_windows.frameworks._requests import is_untouched
+from context_windows.messages.parts import NO_OUTPUT
 
 _AT = "at"
 """The field of a part for `fit` that holds the position of the framework's object in its list."""
@@ -75,18 +78,20 @@ class WindowCapability(AbstractCapability[Any]):
         for name in ("openai_previous_response_id", "openai_conversation_id"):
             if all_settings.get(name):
                 raise InvalidInputError(NEEDS_WHOLE_HISTORY.format(name), field="model_settings")
-        window, messages = await to_thread.run_sync(self._fit, request_context)
+        window, messages = await to_thread.run_sync(self._fit, request_context, ctx.messages)
         if self._on_window:
             self._on_window(window)
         if self._options.get("cache_marks", True) and "cache" not in all_settings:
             settings = {**settings, "cache": True}
         return replace(request_context, messages=messages, model_settings=settings)
 
-    def _fit(self, request: ModelRequestContext) -> tuple[FittedWindow[Any], list[ai.ModelMessage]]:
+    def _fit(
+        self, request: ModelRequestContext, history: Sequence[ai.ModelMessage]
+    ) -> tuple[FittedWindow[Any], list[ai.ModelMessage]]:
         parameters = request.model_request_parameters
         texts = [part.content for part in parameters.instruction_parts or ()]
         texts.append(parameters.prompted_output_instructions or "")
-        entries = list(_entries(request.messages))
+        entries = list(_entries(request.messages, _sent_by_tools(history)))
         window = fit_parts(
             [entry.message for entry in entries if entry.message],
             # A `FallbackModel` has the names of all its models, and tries the first one first.
@@ -95,6 +100,9 @@ class WindowCapability(AbstractCapability[Any]):
             tools=_tools(parameters),
             **self._options,
         )
+        if is_untouched(window, self._options):
+            window.omitted = []
+            return window, request.messages
         return window, _rebuilt(request.messages, entries, window)
 
 
@@ -138,13 +146,54 @@ def _tools(parameters: ModelRequestParameters) -> list[Json]:
 # --- from the framework to `fit` ----------------------------------------------------------------
 
 
-def _entries(messages: Sequence[ai.ModelMessage]) -> Iterator[_Entry]:
+def _sent_by_tools(messages: Sequence[ai.ModelMessage]) -> set[datetime]:
+    """Return the timestamps of the user prompts that are the `content` of a `ToolReturn`.
+
+    Such a prompt is made with the results, in the run that made the calls. A person's prompt is in
+    a separate request, or begins a new run.
+    """
+    found = set()
+    for response, request in pairwise(messages):
+        if response.kind != "response" or not request.run_id or request.run_id != response.run_id:
+            continue
+        if any(isinstance(part, ai.ToolReturnPart) for part in request.parts):
+            found |= {each.timestamp for each in request.parts if each.part_kind == "user-prompt"}
+    return found
+
+
+def _entries(
+    messages: Sequence[ai.ModelMessage], from_tools: Container[datetime] = ()
+) -> Iterator[_Entry]:
     for position, message in enumerate(messages):
         if isinstance(message, ai.ModelRequest):
-            yield from (_Entry(position, part, _request_message(part)) for part in message.parts)
+            for part in message.parts:
+                if described := _request_message(part):
+                    described["metadata"] = _metadata(part, from_tools)
+                yield _Entry(position, part, described)
         elif message.parts:
             parts = [{**_response_part(part), _AT: at} for at, part in enumerate(message.parts)]
             yield _Entry(position, message, {"role": "assistant", "parts": parts})
+
+
+def _metadata(part: Any, from_tools: Container[datetime]) -> Json:
+    """Return what a compaction must know about a part of a request."""
+    if isinstance(part, ai.UserPromptPart) and part.timestamp in from_tools:
+        return {"written_by": "tool"}
+    if isinstance(part, ai.SystemPromptPart) and part.context_id:
+        return {"in_force": part.context_id}
+    if isinstance(part, ai.BaseToolReturnPart):
+        if part.outcome == "denied":
+            return {"denied": True}
+        if part.tool_kind == "capability-load":
+            return {"in_force": part.tool_call_id}
+    if isinstance(part, ai.CapabilityPart):
+        if hasattr(part, "withdrawn"):  # A `StatePart`, which older versions do not have.
+            return {"in_force": f"{part.kind} {part.key}"}
+        if part.rendering.voice == "instruction" and part.scope == "conversation":
+            return {"in_force": f"{part.kind} {part.capability_id}"}
+        if isinstance(part.source, ai.UserSource):
+            return {"written_by": "user"}
+    return {}
 
 
 def _request_message(part: Any) -> Json | None:
@@ -157,8 +206,7 @@ def _request_message(part: Any) -> Json | None:
         output = _content_parts(items) if part.files else part.model_response_str()
         result = {"type": "tool_result", "tool_call_id": part.tool_call_id, "output": output}
         failed = {} if part.outcome == "success" else {"is_error": True}
-        metadata = {"denied": True} if part.outcome == "denied" else {}
-        return {"role": "tool", "parts": [result | failed], "metadata": metadata}
+        return {"role": "tool", "parts": [result | failed]}
     if isinstance(part, ai.SpeechPart):
         return {"role": "user", "parts": _content_parts(part.content)}
     # Other text does not come from the user, so it must not take the place of the user's task.
@@ -209,7 +257,7 @@ def _response_part(part: Any) -> Json:
         is_claudes = part.provider_name in ("anthropic", "bedrock")
         return {**reasoning, "signature" if is_claudes else "encrypted_content": part.signature}
     # The provider's own tools and summaries are counted as JSON, and never shortened.
-    content = part.args if isinstance(part, ai.BaseToolCallPart) else part.content
+    content = part.args if isinstance(part, ai.BaseToolCallPart) else getattr(part, "content", part)
     content = to_jsonable_python(content, bytes_mode="base64", fallback=str)
     return {"type": "pydantic_ai", "content": content}
 
@@ -262,20 +310,28 @@ def _restored(entry: _Entry, shown: list[Json]) -> list[Any]:
         return [_restored_result(original, shown[0]["output"])]
     if given[0]["type"] == "tool_result":
         return [replace(original, content=shown[0]["output"])]
-    content = original.model_content() if isinstance(original, ai.CapabilityPart) else None
-    items = _restored_content(_items(content or original.content), shown)
-    if isinstance(original, ai.SystemPromptPart):
-        return [replace(original, content="\n\n".join(items))]
-    return [ai.UserPromptPart(items)]
+    if isinstance(original, ai.SpeechPart):
+        return [ai.UserPromptPart(_restored_content(_items(original.content), shown))]
+    # The part keeps its type, because the framework frames untrusted text by that type.
+    if not isinstance(original, ai.UserPromptPart | ai.CapabilityPart):
+        return [replace(original, content="\n\n".join(part["text"] for part in shown))]
+    items = _restored_content(_items(original.content), shown)
+    is_single = isinstance(original.content, str | ai.TextContent)
+    return [replace(original, content=items[0] if is_single else items)]
 
 
 def _restored_content(items: Sequence[Any], shown: list[Json]) -> list[Any]:
-    return [part["text"] if part["type"] == "text" else items[part[_AT]] for part in shown]
+    restored = []
+    for part in shown:
+        item: Any = items[part[_AT]] if _AT in part else None
+        is_whole = isinstance(item, ai.TextContent) and item.content == part.get("text")
+        restored.append(part["text"] if part["type"] == "text" and not is_whole else item)
+    return restored
 
 
 def _restored_result(result: Any, output: Any) -> Any:
     # The framework parses the results of its own kinds of tools, such as the tool search.
-    if result.tool_kind or not result.has_content():
+    if result.tool_kind or not result.has_content() or output == NO_OUTPUT:
         return result
     if isinstance(output, list) and result.files:
         output = _restored_content(result.content_items(mode="str", wrap_if_error=False), output)
