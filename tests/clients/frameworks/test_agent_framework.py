@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from agent_framework import Agent, AgentSession, Content, Message, tool
 from agent_framework.openai import OpenAIChatCompletionClient
 from openai import AsyncOpenAI
@@ -39,8 +40,9 @@ def refund() -> str:
     return "Paid."
 
 
+@pytest.mark.parametrize("is_approved", [True, False])
 async def test_a_call_goes_on_after_its_approval(
-    async_store: AsyncStore, chat_id: str, openai: AsyncOpenAI
+    is_approved: bool, async_store: AsyncStore, chat_id: str, openai: AsyncOpenAI
 ) -> None:
     client = OpenAIChatCompletionClient(model="gpt-5.5", async_client=openai)
     history = ContextStoreHistoryProvider(async_store)
@@ -49,12 +51,14 @@ async def test_a_call_goes_on_after_its_approval(
     asked = await agent.run("A refund, please.", session=session)
     # The approval comes with another request, maybe to another process.
     session = AgentSession.from_dict(json.loads(json.dumps(session.to_dict())))
-    approved = asked.user_input_requests[0].to_function_approval_response(True)
+    approved = asked.user_input_requests[0].to_function_approval_response(is_approved)
     await agent.run(Message("user", [approved]), session=session)
 
     messages = (await async_store.context(chat_id).window("openai")).messages
     assert [each["role"] for each in messages] == ["user", "assistant", "tool", "assistant"]
-    assert messages[2]["content"] == "Paid."
+    assert (messages[2]["content"] == "Paid.") == is_approved
+    stored = (await async_store.context(chat_id).window("parts")).messages
+    assert any(each["metadata"].get("denied") for each in stored) != is_approved
 
 
 async def test_messages_come_back_equal(async_store: AsyncStore, chat_id: str) -> None:

@@ -201,3 +201,23 @@ async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id
             pass
 
     check_recalled(inputs[-2:-1], [message async for message in chat.history()])
+
+
+async def test_a_skill_and_a_rejection_outlast_compactions(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    service = ContextStoreSessionService(async_store, budget=2000)
+    names = {"app_name": chat_id, "user_id": "u", "session_id": "s"}
+    session = await service.create_session(**names)
+    await service.append_event(session, said("Work."))
+    skill = {"skill_name": "refunds", "instructions": "Refund in shells.", "frontmatter": {}}
+    kept = [skill, {"error": "This tool call is rejected."}]
+    for at, response in enumerate([*kept, *[{"text": "word " * 300}] * 12]):
+        named = {"id": f"c{at}", "name": "run"}
+        call = types.ModelContent(types.Part(function_call={**named, "args": {"at": at}}))
+        result = types.UserContent(types.Part(function_response={**named, "response": response}))
+        for content in (call, result):
+            await service.append_event(session, Event(author="a", content=content))
+    events = (await service.get_session(**names)).events
+    results = [each.response for event in events for each in event.get_function_responses()]
+    assert results[:2] == kept and len(results) < 10

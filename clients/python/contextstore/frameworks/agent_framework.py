@@ -329,7 +329,13 @@ def _stored(message: Message) -> dict[str, Any]:
     kept = {name: body.get(name) for name in MEMBERS}
     if any(others):
         kept["contents"] = others
-    stored = {"role": message.role, "parts": parts, "metadata": _filled({KEPT: _filled(kept)})}
+    denied = [
+        each.call_id
+        for each in message.contents
+        if each.additional_properties.get("_approval_rejection_result")
+    ]
+    metadata = _filled({KEPT: _filled(kept), "denied": denied or None})
+    stored = {"role": message.role, "parts": parts, "metadata": metadata}
     # Only people's apps choose ids. Some models give all their answers the same one.
     if message.role == "user" and message.message_id:
         stored["id"] = message.message_id

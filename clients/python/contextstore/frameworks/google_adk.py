@@ -568,7 +568,22 @@ def _to_message(event: Event) -> dict[str, Any]:
         "parts": content.get("parts") or [{"text": ""}],
         EVENT: {**body, "hasContent": event.content is not None},
     }
+    if metadata := _metadata(event):
+        message["metadata"] = metadata
     return with_usage(message, body.get("usageMetadata"), body.get("modelVersion"))
+
+
+def _metadata(event: Event) -> dict[str, Any]:
+    """Mark the results with which ADK reports a rejected call or a loaded skill."""
+    denied, skills = [], []
+    for result in event.get_function_responses():
+        response = result.response or {}
+        if response == {"error": "This tool call is rejected."}:
+            denied.append(result.id)
+        elif response.keys() >= {"skill_name", "instructions", "frontmatter"}:
+            skills.append(f"skill {response['skill_name']}")
+    metadata = {"denied": denied, "in_force": ", ".join(skills)}
+    return {name: value for name, value in metadata.items() if value}
 
 
 def _to_events(messages: Mapping[int, list[dict[str, Any]]]) -> dict[int, list[Event]]:

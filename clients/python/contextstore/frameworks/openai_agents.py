@@ -21,10 +21,12 @@ from agents import (
     Handoff,
     RunContextWrapper,
     SessionSettings,
+    get_conversation_history_wrappers,
     handoff,
 )
 from agents.models import get_default_model
 from agents.run import CallModelData, ModelInputData
+from agents.tool import DEFAULT_APPROVAL_REJECTION_MESSAGE
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.contexts import new_key
@@ -51,6 +53,8 @@ PLAIN_MEMBERS = ("type", "role", "content", "phase")
 """The SDK's converter for Chat Completions refuses a simple message with any other member."""
 BREAKPOINT = "prompt_cache_breakpoint"
 """The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
+DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
+"""The metadata that the session adds to items. The SDK never gets it back."""
 
 Run: TypeAlias = RunContextWrapper[Any] | None
 """The run that uses the session. The SDK passes it only if all four methods take a `wrapper`."""
@@ -137,7 +141,8 @@ class ContextStoreSession:
         """Append items, all or none. An item that the session has already is appended again."""
         if not items:
             return
-        chat, window, items = await self._context.latest(), None, list(items)
+        chat, window = await self._context.latest(), None
+        items = await self._marked(items, wrapper)
         answers = [at for at, item in enumerate(items) if not _is_input(item)]
         if (usage := self._new_usage(wrapper)) and answers:
             items[answers[-1]], window = with_usage(items[answers[-1]], usage), self._window
@@ -209,6 +214,22 @@ class ContextStoreSession:
         if uses_litellm and needs_claude_breakpoints(window):
             return _with_breakpoints(fitted)
         return fitted
+
+    async def _marked(self, items: list[Any], run: Run) -> list[Any]:
+        """Return the items, with metadata on those that have a person's words in another role."""
+        calls = _calls_in(items)
+        outputs = (item for item in items if "output" in item and "call_id" in item)
+        if run is not None and any(item["call_id"] not in calls for item in outputs):
+            # The calls were stored before the run stopped to ask for approval.
+            calls = _calls_in(await self.get_items(PAGE)) | calls
+        marked = []
+        for item in items:
+            if _is_nested_history(item):
+                item = {"metadata": FROM_USER, **item}
+            elif "output" in item and _is_rejection(item, calls.get(item.get("call_id"), {}), run):
+                item = {"metadata": DENIED, **item}
+            marked.append(item)
+        return marked
 
     def _new_usage(self, run: Run) -> Any:
         """Return the usage of the run's first request since its last use of the session, if any.
@@ -301,6 +322,28 @@ async def _tools(call: CallModelData[Any]) -> list[Any]:
         if not output.is_plain_text():
             tools["output_schema"] = "", output.json_schema()
     return [function_definition(name, *fields) for name, fields in tools.items()]
+
+
+def _calls_in(items: list[Any]) -> dict[str, Any]:
+    return {item["call_id"]: item for item in items if "call_id" in item and not _is_input(item)}
+
+
+def _is_nested_history(item: Mapping[str, Any]) -> bool:
+    """Whether this is the message into which `nest_handoff_history` has put the conversation."""
+    if item.get("role") != "assistant" or item.get("id"):
+        return False
+    start, end = get_conversation_history_wrappers()
+    text = "".join(block.get("text", "") for block in _input_blocks(item))
+    return f"\n{start}\n" in text and text.endswith(end)
+
+
+def _is_rejection(result: Mapping[str, Any], call: Mapping[str, Any], run: Run) -> bool:
+    """Whether a result is the message with which a person has rejected its call."""
+    if run is None or "name" not in call:
+        return result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE
+    namespace = call.get("namespace")
+    reason = run.get_rejection_message(call["name"], call["call_id"], tool_namespace=namespace)
+    return result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE)
 
 
 def _thinking(item: Mapping[str, Any]) -> Any:
@@ -467,6 +510,8 @@ def _blocks(parts: list[Any], text_type: str) -> list[Any]:
 
 def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:
     """An item with its own id, and without what the store or another writer has added."""
+    if item.get("metadata") in (DENIED, FROM_USER):
+        item = {name: value for name, value in item.items() if name != "metadata"}
     if item.get("role") == "assistant":
         is_simple = isinstance(item.get("content"), str)
     else:

@@ -11,15 +11,23 @@ outline: the message's JSON with holes for those parts. A request becomes one me
 import json
 import re
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime
+from hashlib import sha256
+from itertools import pairwise
 from types import EllipsisType
 from typing import Any
 
 from pydantic import TypeAdapter
 from pydantic_ai import RunContext
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
-from pydantic_ai.messages import ModelMessage, ModelMessagesTypeAdapter, ThinkingPart
+from pydantic_ai.messages import (
+    ModelMessage,
+    ModelMessagesTypeAdapter,
+    ThinkingPart,
+    ToolReturnPart,
+)
 from pydantic_ai.models import ModelRequestContext, ModelRequestParameters
 from pydantic_ai.run import AgentRunResult
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter
@@ -146,7 +154,7 @@ class _Run(AbstractCapability[Any]):
         settings = request_context.model_settings or {}
         if "cache" not in settings and "cache" not in (request_context.model.settings or {}):
             request_context = replace(request_context, model_settings={**settings, "cache": True})
-        own = (each for each in ctx.messages if each.run_id == ctx.run_id)
+        own = [each for each in ctx.messages if each.run_id == ctx.run_id]
         window = await self._save(chat, own, wants_window=True)
         try:
             self._window = window = window or await chat.window("parts", explain=True)
@@ -180,7 +188,7 @@ class _Run(AbstractCapability[Any]):
         return self._fitted(given, _to_model_messages(stored))
 
     async def _save(
-        self, chat: AsyncContext, messages: Iterable[ModelMessage], wants_window: bool = False
+        self, chat: AsyncContext, messages: Sequence[ModelMessage], wants_window: bool = False
     ) -> Window | None:
         """Append what is new. Returns the window after it, if that is wanted and there was any."""
         new, window = [], None
@@ -191,7 +199,8 @@ class _Run(AbstractCapability[Any]):
                 new.append((message, replace(message, parts=parts)))
         if new:
             dumped = json.loads(ModelMessagesTypeAdapter.dump_json([each for _, each in new]))
-            stored = [list(_stored(each)) for each in dumped]
+            from_tools = _sent_by_tools(messages)
+            stored = [list(_stored(each, from_tools)) for each in dumped]
             if wants_window:
                 window = await chat.step("parts", stored, window=self._window, explain=True)
             else:
@@ -312,18 +321,57 @@ def _part_name(part: Any) -> str:
     return content if part.part_kind in _ROLES and isinstance(content, str) else ""
 
 
-def _stored(message: JsonObject) -> Iterator[JsonObject]:
+def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
+    """Return the timestamps of the user prompts that are the `content` of a `ToolReturn`.
+
+    Such a prompt is made with the results, in the run that made the calls. A person's prompt is in
+    a separate request, or begins a new run.
+    """
+    found = set()
+    for response, request in pairwise(messages):
+        if response.kind != "response" or not request.run_id or request.run_id != response.run_id:
+            continue
+        if any(isinstance(part, ToolReturnPart) for part in request.parts):
+            found |= {each.timestamp for each in request.parts if each.part_kind == "user-prompt"}
+    return found
+
+
+def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
+    """Return what a compaction must know about a part of a request."""
+    kind = part["part_kind"]
+    if kind == "user-prompt":
+        timestamp = datetime.fromisoformat(part["timestamp"].replace("Z", "+00:00"))
+        return {"written_by": "tool"} if timestamp in from_tools else {}
+    if kind == "system-prompt" and part.get("context_id"):
+        return {"in_force": part["context_id"]}
+    if kind in _RESULTS and part.get("tool_kind") == "capability-load":
+        return {"in_force": part["tool_call_id"]}
+    if kind == "instruction-delta":
+        return {"in_force": part["id"]}
+    if kind == "capability-load-delta":
+        return {"in_force": sha256(json.dumps(part).encode()).hexdigest()}
+    if kind == "capability":
+        if "key" in part and "base_hash" in part:  # a `StatePart`
+            return {"in_force": f"{part['kind']} {part['key']}"}
+        if part["rendering"]["voice"] == "instruction" and part["scope"] == "conversation":
+            return {"in_force": f"{part['kind']} {part['capability_id']}"}
+    return {}
+
+
+def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
     """The messages for the JSON of a request or response."""
-    groups: list[tuple[str, list[JsonObject]]] = []
+    groups: list[tuple[str, JsonObject, list[JsonObject]]] = []
     for part in message["parts"]:
         role = "tool" if part["part_kind"] in _RESULTS else _ROLES.get(part["part_kind"])
         if message["kind"] == "response":
             role = "assistant"
-        if not groups or role not in (None, groups[-1][0]):
-            groups.append((role or "user", []))
-        groups[-1][1].append(part)
+        if metadata := _metadata(part, from_tools):
+            groups.append((role or "tool", metadata, []))
+        elif not groups or (role and (role, {}) != groups[-1][:2]):
+            groups.append((role or "user", {}, []))
+        groups[-1][2].append(part)
     empty = "assistant" if message["kind"] == "response" else "user"
-    for role, own in groups or [(empty, [])]:
+    for role, metadata, own in groups or [(empty, {}, [])]:
         parts: list[JsonObject] = []
         outline = {**message, "parts": [_outlined(part, parts) for part in own]}
         stored: JsonObject = {
@@ -331,7 +379,9 @@ def _stored(message: JsonObject) -> Iterator[JsonObject]:
             "parts": [*parts, {"type": OUTLINE, "providerOptions": outline}],
         }
         if denied := [part["tool_call_id"] for part in own if part.get("outcome") == "denied"]:
-            stored["metadata"] = {"denied": denied}
+            metadata["denied"] = denied
+        if metadata:
+            stored["metadata"] = metadata
         yield with_usage(stored, message.get("usage"), message.get("model_name"))
 
 
