@@ -17,6 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any
 
 import msgspec
@@ -34,6 +35,7 @@ from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard
+from support.machine.environments import PYTHON_SDKS
 
 EQUAL, EXPLAINED, SILENT, REFUSED, TOO_LARGE = (
     "equal",
@@ -89,7 +91,9 @@ class Replay:
             if isinstance(result, ErrorResult):
                 return Outcome(REFUSED, detail=str(result))
             self.sent.append(message)
-        window = window_as(self.shard.window_bytes(), self.exchange.format, self.exchange.model)
+        window = window_as(
+            self.shard.window_bytes(), self.exchange.format, self.exchange.model, has_marks=False
+        )
         return compare(self.exchange.format, self.sent, json.loads(window))
 
 
@@ -206,6 +210,16 @@ def report(exchanges: Iterable[Exchange]) -> bool:
     return not total[SILENT] and not total[REFUSED]
 
 
+def print_middlewares(exchanges: Iterable[Exchange]) -> None:
+    """Print how many of the requests pass the library's middlewares unchanged."""
+    PYTHON_SDKS.install()
+    with NamedTemporaryFile("w") as file:
+        for each in exchanges:
+            if each.is_accepted:
+                print(json.dumps([each.name, each.format, each.request]), file=file, flush=True)
+        print(PYTHON_SDKS.run(Path(__file__).with_name("middlewares.py"), file.name))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--data", type=Path, nargs="+", help=HOW_TO_GET)
@@ -214,6 +228,7 @@ def main() -> None:
         sys.exit(HOW_TO_GET)
     exchanges = [exchange for folder in folders for exchange in read_exchanges(folder)]
     is_faithful = report(exchanges)
+    print_middlewares(exchanges)
     print_bills(exchanges)
     sys.exit(0 if is_faithful else 1)
 

@@ -83,6 +83,7 @@ class Exchange:
 def read_exchanges(folder: Path) -> Iterator[Exchange]:
     """The calls of models in all cassettes below the folder. Exits if there is no cassette."""
     paths = sorted(path for path in folder.rglob("*.y*ml") if "cassettes" in str(path.parent))
+    paths += sorted(folder.rglob("__inline_snapshot__/**/*.json"))  # as Anthropic's SDK has them
     if not paths:
         sys.exit(f"{folder} has no cassettes. {HOW_TO_GET}")
     installation.install()
@@ -111,6 +112,14 @@ _Loader.add_constructor("!binary", _Loader.construct_yaml_binary)
 
 
 def _read_cassette(path: Path) -> Iterator[_Recorded]:
+    if path.suffix == ".json":
+        for each in json.loads(path.read_bytes()):
+            request, response = each["request"], each["response"]
+            status = response["status_code"]
+            yield _Recorded(
+                request["method"], request["url"], request["body"], status, response["body"]
+            )
+        return
     for document in yaml.load_all(path.read_bytes(), _Loader):
         if not isinstance(document, dict):
             continue
@@ -119,6 +128,8 @@ def _read_cassette(path: Path) -> Iterator[_Recorded]:
             url = f"//{path.parts[path.parts.index('cassettes') + 1]}{when['path']}"
             yield _Recorded(when["method"], url, _body(when), then["status"], _body(then))
         for each in document.get("interactions") or document.get("http_interactions") or ():
+            if "request" not in each:  # Calls over gRPC or a WebSocket have other fields.
+                continue
             request, response = each["request"], each["response"]
             url = re.sub(r"^<(\w+)_API_BASE>", r"//\1", request["uri"])
             status = response["status"]["code"]
