@@ -20,7 +20,7 @@ from agents.run import CallModelData, ModelInputData
 from anthropic import Anthropic
 from langchain.agents.middleware import ModelRequest
 from langchain_core.messages import convert_to_messages
-from langchain_openai import ChatOpenAI
+from langchain_openai import ChatOpenAI  # type: ignore[import-not-found]
 
 from context_windows.frameworks import anthropic, langchain, openai_agents
 

@@ -218,10 +218,10 @@ def _is_nested_history(item: Json) -> bool:
 def _is_rejection(result: Json, call: Json, run: RunContextWrapper[Any] | None) -> bool:
     """Whether a result is the message with which a person has rejected its call."""
     if run is None or "name" not in call:
-        return result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE
+        return bool(result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE)
     namespace = call.get("namespace")
     reason = run.get_rejection_message(call["name"], call["call_id"], tool_namespace=namespace)
-    return result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE)
+    return bool(result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE))
 
 
 def _lacks_its_calls(items: Sequence[Json]) -> bool:

@@ -340,10 +340,10 @@ def _is_nested_history(item: Mapping[str, Any]) -> bool:
 def _is_rejection(result: Mapping[str, Any], call: Mapping[str, Any], run: Run) -> bool:
     """Whether a result is the message with which a person has rejected its call."""
     if run is None or "name" not in call:
-        return result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE
+        return bool(result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE)
     namespace = call.get("namespace")
     reason = run.get_rejection_message(call["name"], call["call_id"], tool_namespace=namespace)
-    return result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE)
+    return bool(result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE))
 
 
 def _thinking(item: Mapping[str, Any]) -> Any:
