@@ -10,6 +10,7 @@ message has a digest of the conversation up to it, so the head of a branch prove
 
 import asyncio
 import json
+import posixpath
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -26,6 +27,7 @@ from langchain.agents.structured_output import AutoStrategy, ProviderStrategy, T
 from langchain_core.messages import (
     AIMessage,
     BaseMessage,
+    HumanMessage,
     SystemMessage,
     ToolMessage,
     convert_to_messages,
@@ -152,11 +154,12 @@ class ContextStoreWindow(AgentMiddleware):
     def after_agent(self, state: AgentState, runtime: Any) -> None:
         if not state["messages"]:
             return
+        messages, skills = state["messages"], _skills(state)
         try:
             # Settings without the call's instructions and tools would rewrite the window.
-            _save(self._store.context(_thread_id()), state["messages"], create=False)
+            _save(self._store.context(_thread_id()), messages, skills, create=False)
         except NotFound:
-            _save(self._chat(), state["messages"])
+            _save(self._chat(), messages, skills)
 
     async def aafter_agent(self, state: AgentState, runtime: Any) -> None:
         await asyncio.to_thread(self.after_agent, state, runtime)
@@ -166,8 +169,19 @@ class ContextStoreWindow(AgentMiddleware):
         model = settings.get("model") or _model_name(request.model)
         tools = [*request.tools, *_output_tools(request.response_format)]
         # LangChain's caching middleware may have set breakpoints, and Claude accepts only four.
-        cache_marks = self._cache_marks and "cache_control" not in settings
-        messages = self._input(request.messages, model, request.system_message, tools, cache_marks)
+        # In deepagents it always runs, but after this middleware.
+        is_deep = get_config().get("metadata", {}).get("ls_integration") == "deepagents"
+        is_claude = any(each.__name__ == "ChatAnthropic" for each in type(request.model).__mro__)
+        is_cached = "cache_control" in settings or (is_deep and is_claude)
+        cache_marks = self._cache_marks and not is_cached
+        messages = self._input(
+            request.messages,
+            model,
+            request.system_message,
+            tools,
+            cache_marks,
+            _skills(request.state),
+        )
         has_system = request.system_message and messages and messages[0].type == "system"
         system = messages.pop(0) if has_system else None
         return request.override(system_message=system, messages=messages)
@@ -179,6 +193,7 @@ class ContextStoreWindow(AgentMiddleware):
         system: SystemMessage | None,
         tools: Sequence[Any] | None,
         cache_marks: bool,
+        skills: Container[str] = (),
     ) -> list[BaseMessage]:
         """Store the new messages, and return the window with the system message."""
         if not given:
@@ -190,7 +205,7 @@ class ContextStoreWindow(AgentMiddleware):
         )
         read = partial(chat.window, "langchain", explain=True, cache_marks=cache_marks)
         for _ in range(TRIES_MAX):
-            head, version = _save(chat, given)
+            head, version = _save(chat, given, skills)
             window = read()
             if _branch(window)[-1:] != [head]:  # Another run of the thread has moved the head.
                 window = read(at_version=version)
@@ -286,11 +301,14 @@ def _note_for(message: BaseMessage) -> BaseMessage:
 
 
 def _save(
-    chat: Context, messages: Sequence[BaseMessage], create: bool | None = None
+    chat: Context,
+    messages: Sequence[BaseMessage],
+    skills: Container[str],
+    create: bool | None = None,
 ) -> tuple[int, int]:
     """Make these messages the active branch, and append those that are new. Returns the seq of the
     last one, and the version of the window after it."""
-    stored = _stored(messages)
+    stored = _stored(messages, skills)
     lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
     append = partial(chat.append, create=create)
     head, length, erased = _longest_prefix(chat, lengths)
@@ -316,10 +334,13 @@ def _save(
     return head, appended.version
 
 
-def _stored(messages: Sequence[BaseMessage]) -> list[JsonObject]:
+def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[JsonObject]:
     """The messages as they are appended, each with its digest."""
     stored, ids, digest = [], set(), blake2b(digest_size=16)
+    calls: dict[str, JsonObject] = {}
     for message in messages:
+        if isinstance(message, AIMessage):
+            calls |= {call["id"]: call for call in message.tool_calls}
         value = _json_of(message)
         data = value["data"]
         # The server takes a repeated id for a retry. Only some reducers prevent one.
@@ -328,9 +349,41 @@ def _stored(messages: Sequence[BaseMessage]) -> list[JsonObject]:
         ids.add(data["id"])
         digest.update((message.response_metadata.get(ERASED) or _digest(data)).encode())
         own = {OWN_FIELD: {"digest": digest.hexdigest()}}
-        data["metadata"] = {**(data.get("metadata") or {}), **own}
+        data["metadata"] = {
+            **_origin(message, calls, skills),
+            **(data.get("metadata") or {}),
+            **own,
+        }
         stored.append(value)
     return stored
+
+
+def _origin(
+    message: BaseMessage, calls: Mapping[str, JsonObject], skills: Container[str]
+) -> JsonObject:
+    """Return what LangChain and deepagents know about the origin of a message, as metadata for
+    compaction. `calls` are the earlier tool calls by id."""
+    extra = message.additional_kwargs
+    source = extra.get("lc_source")
+    if source == "hitl_interrupt_decision":  # A person rejected the call, or answered in its place.
+        return {"denied": True}
+    if source == "pinned_skill":
+        return {"written_by": "tool", "in_force": f"skill:{extra.get('skill', {}).get('path')}:0"}
+    if source == "summarization":  # It is all that remains of the user's earlier requests.
+        return {"written_by": "tool", "in_force": "summary"}
+    if isinstance(message, HumanMessage) and (source or extra.get("read_file_media_result")):
+        return {"written_by": "tool"}
+    call = calls.get(message.tool_call_id, {}) if isinstance(message, ToolMessage) else {}
+    if call.get("name") == "read_file" and message.status != "error":
+        path = posixpath.normpath(posixpath.join("/", str(call["args"].get("file_path"))))
+        if path in skills:  # A long skill is read in several pages.
+            return {"in_force": f"skill:{path}:{call['args'].get('offset') or 0}"}
+    return {}
+
+
+def _skills(state: Mapping[str, Any]) -> set[str]:
+    """The paths of the skills that deepagents offers to the model."""
+    return {each["path"] for each in state.get("skills_metadata") or ()}
 
 
 def _json_of(message: BaseMessage) -> JsonObject:
