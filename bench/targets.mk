@@ -53,6 +53,10 @@ bench-templates: setup ## Give windows to the chat templates of open models (1 m
 bench-recordings: setup ## Append the traffic that pydantic-ai, rig or ruby_llm has recorded, and compare each window with its request (DATA="CHECKOUT …"; 1 min each)
 	$(BIN)/python bench/windows/fidelity.py $(if $(DATA),--data $(DATA)) $(ARGS)
 
+bench-langchain-cassettes: setup ## Send the requests that LangChain has recorded through its middleware (DATA="CHECKOUT …"; 1 min)
+	PYTHONPATH=tests $(BIN)/python -c "from support.machine.environments import PYTHON_SDKS; PYTHON_SDKS.install()"
+	PYTHONPATH=windows build/frameworks/bin/python bench/windows/langchain_cassettes.py $(DATA)
+
 SEEDS ?= 150
 SEED ?= 1
 
