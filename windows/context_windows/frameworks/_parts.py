@@ -13,7 +13,7 @@ from context_windows.frameworks import MiddlewareOptions
 
 Json = dict[str, Any]
 
-_MEDIA_TYPES = ("file", "input_image", "input_file")
+_MEDIA_TYPES = ("file", "image", "image_url", "input_image", "input_file")
 _MEDIA_NOTE = "[file left out]"
 
 

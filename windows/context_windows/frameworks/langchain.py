@@ -3,19 +3,27 @@
 agent = create_agent(model, tools, middleware=[WindowMiddleware(budget=32_000)])
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+import json
+import sys
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Unpack
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
 from langchain.agents.structured_output import AutoStrategy, ProviderStrategy, ToolStrategy
 from langchain.tools import ToolRuntime
-from langchain_core.messages import BaseMessage, SystemMessage, messages_from_dict
+from langchain_core.messages import AIMessage, BaseMessage, HumanMessage, merge_message_runs
 from langchain_core.runnables.config import run_in_executor
 from langchain_core.tools import BaseTool, StructuredTool
 from langchain_core.utils.function_calling import convert_to_openai_tool
 
-from context_windows import FittedWindow, HistoryTools, InvalidInputError, fit
+from context_windows import FittedWindow, HistoryTools, InvalidInputError, ModelProfile
+from context_windows.formats.turns import CACHE_BREAKPOINTS_MAX
+from context_windows.formats.writing import cache_breakpoints
+from context_windows.formats.writing.preamble import check_tools
 from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
+from context_windows.frameworks._langchain_messages import chosen, describe, plain
+from context_windows.frameworks._parts import Json, fit_parts, profile_of
+from context_windows.messages.shapes import FormatError, object_or_empty
 
 
 class WindowMiddleware(AgentMiddleware):
@@ -23,12 +31,17 @@ class WindowMiddleware(AgentMiddleware):
 
     The model, the system prompt, the tools and the response format are taken from each call. The
     agent's state keeps all messages, and one instance can serve any number of conversations. Put it
-    last in the list of middleware, so that it counts what the others add.
+    last in the list of middleware, so that it counts what the others add. In deepagents, it
+    replaces the built-in summarization.
+
+    The model gets the agent's own message objects. Only a message that the window has shortened, or
+    that gets a cache breakpoint, is a copy.
 
     Args:
         history_tools: Whether the agent gets the tools `search_history` and `read_message`, with
             which the model can look up any message of the agent's state.
         on_window: A function that is called with each window, for example to log what was left out.
+            Its format is `parts`.
         options: The arguments of `fit` with the same names, such as `budget` and `policy`.
 
     Raises:
@@ -50,52 +63,57 @@ class WindowMiddleware(AgentMiddleware):
         definitions = HistoryTools.definitions() if history_tools else []
         self.tools = [_history_tool(each["function"]) for each in definitions]
 
+    @property
+    def name(self) -> str:
+        """The name by which a framework tells middleware apart."""
+        # Only under this name does deepagents remove its summarizer, which would read the whole
+        # state, and pass the middleware on to its sub-agent. But `create_agent` rejects a repeated
+        # name, and its list may have LangChain's summarizer. So the name depends on the caller.
+        caller = sys._getframe(1).f_globals.get("__name__", "")
+        return "SummarizationMiddleware" if caller == "deepagents.graph" else type(self).__name__
+
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
     ) -> ModelResponse:
-        return handler(self._with_window(request, self._fit(request)))
+        window, request = self._fit(request)
+        if self._on_window:
+            self._on_window(window)
+        return handler(request)
 
     async def awrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], Awaitable[ModelResponse]]
     ) -> ModelResponse:
-        window = await run_in_executor(None, self._fit, request)
-        return await handler(self._with_window(request, window))
+        window, request = await run_in_executor(None, self._fit, request)
+        if self._on_window:
+            self._on_window(window)
+        return await handler(request)
 
-    def _fit(self, request: ModelRequest) -> FittedWindow[Any]:
+    def _fit(self, request: ModelRequest) -> tuple[FittedWindow[Any], ModelRequest]:
         if getattr(request.model, "use_previous_response_id", False):
             message = NEEDS_WHOLE_HISTORY.format("use_previous_response_id")
             raise InvalidInputError(message, field="model")
-        options = self._options.copy()
-        if "cache_control" in request.model_settings:
-            # LangChain's caching middleware has set breakpoints, and Claude accepts only four.
-            options["cache_marks"] = False
-        tools = [
-            each if isinstance(each, dict) else convert_to_openai_tool(each)
-            for each in request.tools
-        ]
-        return fit(
-            request.messages,
-            model=_model_name(request),
-            format="langchain",
-            instructions=_instructions(request.system_message) if request.system_message else None,
-            tools=[*tools, *_output_tools(request.response_format)],
-            **options,
+        model, options = _model_name(request), self._options.copy()
+        options["budget"] = options.get("budget") or _ollama_budget(request)
+        profile = profile_of(model, options)
+        tools, deferred = _tools(request, profile)
+        described = describe(request.messages, request.state, deferred)
+        system = request.system_message.text if request.system_message else ""
+        instructions = "\n\n".join([system, *_later_instructions(request, system)]) or None
+        window = fit_parts(
+            described, model=model, instructions=instructions, tools=tools, **options
         )
-
-    def _with_window(self, request: ModelRequest, window: FittedWindow[Any]) -> ModelRequest:
-        if self._on_window:
-            self._on_window(window)
-        messages, system = _original_objects(window, request.messages), request.system_message
-        if system and system.text.strip():  # A blank one is not part of the window.
-            # Some chat templates have no system role, so the window may not begin with one.
-            has_system = messages and messages[0].type == "system"
-            system = _system_message(system, messages.pop(0).content) if has_system else None
-        return request.override(system_message=system, messages=messages)
+        if _changes_messages(window, options):
+            messages = [*chosen(request.messages, described, window)]
+            request = request.override(messages=_in_valid_turns(messages, profile))
+        if options.get("cache_marks", True):
+            request = _with_breakpoints(request, profile, tools)
+        return window, request
 
 
 def _history_tool(function: dict[str, Any]) -> BaseTool:
     def run(runtime: ToolRuntime, **arguments: Any) -> str:
-        return HistoryTools(runtime.state["messages"]).call(function["name"], arguments)
+        messages = describe(runtime.state["messages"], runtime.state, {})
+        return HistoryTools(messages).call(function["name"], arguments)
 
     return StructuredTool(
         name=function["name"],
@@ -111,19 +129,59 @@ def _model_name(request: ModelRequest) -> str:
     return request.model_settings.get("model") or parameters.get("ls_model_name") or ""
 
 
-def _instructions(system: SystemMessage) -> str | list[Any]:
-    content: str | list[Any] = system.content
-    if isinstance(content, str):
-        return content
-    return [{"type": "text", "text": each} if isinstance(each, str) else each for each in content]
+def _ollama_budget(request: ModelRequest) -> int | None:
+    """Return the budget for Ollama's `num_ctx`, if it is set. Ollama truncates a longer request
+    without an error."""
+    own = {name: getattr(request.model, name, None) for name in ("num_ctx", "num_predict")}
+    options = object_or_empty(request.model_settings.get("options")) or own
+    if not (context_tokens := options.get("num_ctx")):
+        return None
+    response_tokens = max(options.get("num_predict") or 0, context_tokens // 4)
+    return int(context_tokens - min(response_tokens, context_tokens // 2))
 
 
-def _system_message(original: SystemMessage, content: Any) -> SystemMessage:
-    """Return the system message with the window's content, such as a cache breakpoint. If the
-    window has only joined its text blocks, return the original."""
-    given = _instructions(original)
-    text = given if isinstance(given, str) else "\n\n".join(block["text"] for block in given)
-    return original if content == text else original.model_copy(update={"content": content})
+def _later_instructions(request: ModelRequest, system: str) -> Iterator[str]:
+    """Yield the texts that deepagents will add to the system prompt after this middleware."""
+    skills = request.state.get("skills_metadata") or ()
+    if any(each["path"] not in system for each in skills):
+        from deepagents.middleware.skills import SKILLS_SYSTEM_PROMPT
+
+        yield SKILLS_SYSTEM_PROMPT
+        yield json.dumps(plain(skills), ensure_ascii=False)
+    memories = request.state.get("memory_contents") or {}
+    if any(path not in system for path in memories):
+        from deepagents.middleware.memory import MEMORY_SYSTEM_PROMPT
+
+        yield MEMORY_SYSTEM_PROMPT
+        yield from memories.values()
+
+
+def _tools(request: ModelRequest, profile: ModelProfile) -> tuple[list[Json], dict[str, Json]]:
+    """Return the definitions that the model reads in every request, and by name those that are
+    hidden behind the provider's tool search."""
+    visible, deferred = [], {}
+    has_search = profile.provider in ("anthropic", "openai")
+    for tool in request.tools:
+        definition = plain(tool if isinstance(tool, dict) else convert_to_openai_tool(tool))
+        if isinstance(tool, BaseTool):
+            definition = plain(tool.extras or {}) | definition
+        fields = definition | object_or_empty(definition.get("function"))
+        if has_search and fields.get("defer_loading"):
+            deferred[str(fields.get("name"))] = definition
+        elif fields.get("type") == "namespace":
+            members = [each for each in fields.get("tools", ()) if not each.get("defer_loading")]
+            visible.append({**definition, "tools": members})
+        else:
+            visible.append(definition)
+    visible += _output_tools(request.response_format)
+    try:
+        check_tools(visible)
+    except FormatError:  # The provider decides what is valid. We only need the size.
+        visible = [
+            {"type": "function", "name": f"tool_{n}", "description": json.dumps(each)}
+            for n, each in enumerate(visible)
+        ]
+    return visible, deferred
 
 
 def _output_tools(response_format: Any) -> list[dict[str, Any]]:
@@ -145,16 +203,55 @@ def _output_tools(response_format: Any) -> list[dict[str, Any]]:
     ]
 
 
-def _original_objects(window: FittedWindow[Any], given: Sequence[BaseMessage]) -> list[BaseMessage]:
-    """Return the window's messages. Each unchanged message is the agent's own object."""
-    by_id = {each.id: each for each in given}
-    messages = []
-    for message in messages_from_dict(window.messages):
-        original = by_id.get(message.id)
-        is_unchanged = original is not None and _sent_fields(original) == _sent_fields(message)
-        messages.append(original if is_unchanged else message)
-    return messages
+def _changes_messages(window: FittedWindow[Any], options: MiddlewareOptions) -> bool:
+    """Whether the budget or the policy has changed anything. A window also leaves out blank
+    messages and others that a provider may ignore, which alone is no reason to touch the request.
+    """
+    config = object_or_empty(object_or_empty(options.get("policy")).get("config"))
+    codes = {each["code"] for each in window.omitted} - {"blank", "replaced", "reasoning_dropped"}
+    is_too_long = window.used_tokens + window.left_out_tokens > window.token_budget
+    return bool(is_too_long or codes or config.get("compress"))
 
 
-def _sent_fields(message: BaseMessage) -> dict[str, Any]:
-    return {name: value for name, value in message if name != "artifact"}
+def _in_valid_turns(messages: list[BaseMessage], profile: ModelProfile) -> list[BaseMessage]:
+    """Repair the order of roles, which an eviction may have broken."""
+    first = next((at for at, each in enumerate(messages) if each.type != "system"), None)
+    if first is not None and isinstance(messages[first], AIMessage):
+        messages = [*messages[:first], HumanMessage("[start]"), *messages[first:]]
+    # Many chat templates reject two messages of one role in a row.
+    return merge_message_runs(messages) if profile.rules.chat_template else messages
+
+
+def _with_breakpoints(
+    request: ModelRequest, profile: ModelProfile, tools: list[Json]
+) -> ModelRequest:
+    """Add the cache breakpoints that the model needs, unless the app has turned caching on."""
+    classes = {each.__name__ for each in type(request.model).__mro__}
+    is_bedrock = bool(classes & {"ChatBedrock", "ChatBedrockConverse"})
+    format = "bedrock" if is_bedrock else "langchain"
+    provider = cache_breakpoints.breakpoint_provider(format, profile)
+    settings = {**(getattr(request.model, "model_kwargs", None) or {}), **request.model_settings}
+    if not provider or "cache_control" in settings:
+        return request
+    system = [request.system_message] if request.system_message else []
+    messages = [*system, *request.messages]
+    elements = [{"type": each.type, "content": each.content} for each in messages]
+    count = cache_breakpoints.count_breakpoints
+    if is_bedrock or "ChatAnthropic" in classes:
+        # LangChain's caching middleware may run after this one, and Claude accepts only four
+        # breakpoints. So ours go where that middleware puts its own, which then replace them.
+        used = count([*tools, *elements])
+        if used >= CACHE_BREAKPOINTS_MAX or count(elements[-1:]):
+            return request
+        caching = {"cache_control": {"type": "ephemeral"}}
+        request = request.override(model_settings=request.model_settings | caching)
+        prompt_may_grow = request.state.keys() & {"skills_metadata", "memory_contents"}
+        if used or prompt_may_grow or "ChatBedrockConverse" in classes:
+            return request
+        elements = elements[: len(system)] if provider == cache_breakpoints.ANTHROPIC else []
+    before = cache_breakpoints.Breakpoints(provider, used=count(tools))
+    marked, _ = cache_breakpoints.with_breakpoints(before, "langchain", elements, 0, is_first=True)
+    for at, element in enumerate(marked):
+        if element is not elements[at]:
+            messages[at] = messages[at].model_copy(update={"content": element["content"]})
+    return request.override(system_message=messages.pop(0) if system else None, messages=messages)
