@@ -9,11 +9,14 @@ from the store, where responses that continue each other form one context.
 The gateway itself keeps only caches. It accesses the store through the Python client, with the
 caller's API key. docs/design/formats.md explains the design.
 
+Each folder uses only those after it:
+
+- `server` is the command that starts a gateway.
+- `routes` serves both APIs over HTTP, and passes other routes for inference through unchanged.
+- `handlers` takes one Chat Completions request, or one Responses request, to its answer.
+- `fitting` chooses a budget within the model's limits, and builds the window.
+- `upstream` calls the model server.
+- `recording` finds and stores chats. Its docstring defines the terms used in this package.
+- `base` has the settings, the metrics and admission control.
 - `protocol` parses requests and builds stream events, without I/O.
-- `chains` finds and stores chats. Its docstring defines the terms used in this package.
-- `upstream` calls the model server, `limits` tracks each model's input limits, `request_fitter`
-  chooses a budget within them, and `fitting` builds the window.
-- `completions` handles one Chat Completions request, and `response_handler` one Responses request.
-- `routes` serves both APIs over HTTP, within the memory that `admission` grants. It passes other
-  routes for inference through unchanged.
 """

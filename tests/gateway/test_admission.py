@@ -20,8 +20,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from context_gateway import admission, pacing
-from context_gateway.admission import Admission, briefly, hold, weigh
+from context_gateway.base import admission, pacing
+from context_gateway.base.admission import Admission, briefly, hold, weigh
 from context_gateway.protocol.errors import ApiError
 from context_gateway.routes import calls
 from context_node.base.memory_limit import memory_limit
@@ -392,7 +392,7 @@ def test_the_weight_does_not_depend_on_where_a_body_is_divided(
 ) -> None:
     body = json.dumps([user('\\", {[' * 9 + "🙂"), [1, 2, {}], "", "é" * 50]).encode()
     whole = weigh(body), weigh(body[:-9])
-    monkeypatch.setattr("context_gateway.admission.SECTION_BYTES", section_bytes)
+    monkeypatch.setattr("context_gateway.base.admission.SECTION_BYTES", section_bytes)
     assert (weigh(body), weigh(body[:-9])) == whole
 
 

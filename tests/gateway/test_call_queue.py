@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from context_gateway.call_queue import CallQueue
-from context_gateway.limits import Caller, LimitTracker, ModelLimits
+from context_gateway.fitting.limits import Caller, LimitTracker, ModelLimits
 from context_gateway.protocol.errors import ApiError
-from context_gateway.upstream import Prompt
+from context_gateway.upstream.call_queue import CallQueue
+from context_gateway.upstream.client import Prompt
 from support.gateway.gateways import Gateway, running_gateway, user
 from support.gateway.model_server import Model, end, text
 from support.machine.waiting import wait_until
@@ -124,7 +124,7 @@ def test_a_call_that_waits_too_long_fails_and_leaves_the_queue():
 
 
 def test_a_caller_who_stops_reading_loses_its_turn(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("context_gateway.call_queue.STALL_S", 0, raising=False)
+    monkeypatch.setattr("context_gateway.upstream.call_queue.STALL_S", 0, raising=False)
 
     async def call(prompt: Prompt) -> AsyncGenerator[str, None]:
         yield "First"

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
-from context_gateway.limits import TRIES_MAX
-from context_gateway.protocol.bills import UsageFilter
+from context_gateway.fitting.limits import TRIES_MAX
+from context_gateway.protocol.usage import UsageFilter
 from support.gateway.gateways import Gateway, error_of, running_gateway, user
 from support.gateway.model_server import KEY, Json, Model, end, running_model, text
 from support.machine.waiting import wait_until

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from context_gateway.chains.writes import BATCH_ITEMS
+from context_gateway.recording.writes import BATCH_ITEMS
 from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, user
 from support.gateway.model_server import Model, end, text

@@ -9,11 +9,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from context_gateway.chains import writes
-from context_gateway.chains.chain import Chain
-from context_gateway.chains.places import Place
-from context_gateway.chains.tenants import Key, Tenant
 from context_gateway.protocol.ids import Hasher
+from context_gateway.recording import writes
+from context_gateway.recording.chain import Chain
+from context_gateway.recording.positions import Place
+from context_gateway.recording.tenants import Key, Tenant
 from context_gateway.routes.calls import as_api_error
 from contextstore import AsyncStore, NotFound, Store, Window
 from support.gateway.gateways import (

@@ -10,9 +10,9 @@ import httpx
 import msgspec
 import pytest
 
-from context_gateway.chains import tenants
-from context_gateway.chains.tenants import Tenants
 from context_gateway.protocol.ids import Hasher
+from context_gateway.recording import tenants
+from context_gateway.recording.tenants import Tenants
 from context_node.base.security.api_keys import Scope, create_key, read_keys, revoke_key, write_keys
 from contextstore import AccessDenied, RateLimited, Unavailable
 from support.gateway.gateways import Gateway, context_of, error_of, running_gateway

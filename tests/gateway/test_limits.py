@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from context_gateway import limits
-from context_gateway.call_queue import CallQueue
+from context_gateway.fitting import limits
 from context_gateway.protocol.refusals import as_overflow, listed_limit
+from context_gateway.upstream.call_queue import CallQueue
 from support.gateway.gateways import WEATHER, Gateway, error_of, running_gateway
 from support.gateway.model_server import Model, running_model
 from support.nodes.processes import RunningNode

@@ -3,7 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
-from context_gateway.process import gateway as command
+from context_gateway.server.process import gateway as command
 from contextstore import Store
 from support.gateway.gateways import context_of, recordings, running_gateway
 from support.gateway.model_server import Json, Model

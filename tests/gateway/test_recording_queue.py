@@ -7,14 +7,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from context_gateway import admission
-from context_gateway.admission import Admission
-from context_gateway.chains.recorder import Chat, Recorder
-from context_gateway.chains.tenants import Key, Tenant
+from context_gateway.base import admission
+from context_gateway.base.admission import Admission
 from context_gateway.protocol.answers import Answer
-from context_gateway.protocol.bills import bill_for
 from context_gateway.protocol.errors import ApiError
 from context_gateway.protocol.ids import Hasher
+from context_gateway.protocol.usage import bill_for
+from context_gateway.recording.recorder import Chat, Recorder
+from context_gateway.recording.tenants import Key, Tenant
 
 MEMORY_BYTES = 32 << 20
 

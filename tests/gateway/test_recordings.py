@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from context_gateway.protocol.recognition import essence
+from context_gateway.protocol.fingerprints import essence
 from contextstore import Store
 from support.gateway.gateways import Gateway, recordings, running_gateway, user
 from support.gateway.model_server import Json, Model, call, end, text

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from context_gateway.process import gateway as gateway_command
+from context_gateway.server.process import gateway as gateway_command
 from context_operator.resources import backup_jobs, gateway, names, statefulset
 from context_operator.resources.spec import Cluster, Object, parse_cluster
 from contextstore.policies import SIMPLE_STRATEGIES

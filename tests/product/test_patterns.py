@@ -48,7 +48,7 @@ SAMPLES: dict[str, list[dict[str, Any]]] = {
 """Values for the variables of patterns that are built at run time."""
 
 EXEMPT = {
-    "context_gateway.process.gateway": "It reads only aiohttp's line with the gateway's address.",
+    "context_gateway.server.process.gateway": "It reads only aiohttp's line with its address.",
     "context_node.http.handlers.health.security_policy": "It reads only the console's own page.",
 }
 """Patterns that are not linear and never meet a user's text."""

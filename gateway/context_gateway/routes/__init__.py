@@ -3,5 +3,5 @@
     app = make_app(settings)        # In a running event loop. It closes what it has opened.
 
 `app` has the middleware, and `calls` has the helpers that handlers share. `completions`,
-`responses`, `conversations` and `passed` have the handlers.
+`responses`, `conversations` and `passthrough` have the handlers.
 """

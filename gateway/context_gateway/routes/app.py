@@ -9,11 +9,13 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
-from context_gateway.admission import Admission
+from context_gateway.base.admission import Admission
+from context_gateway.base.settings import Settings
+from context_gateway.handlers.services import running_services
 from context_gateway.protocol.compression import decompressed
 from context_gateway.protocol.errors import ApiError, needs_store, not_found
-from context_gateway.protocol.passed import MESSAGES, PASSED_ROUTES
-from context_gateway.routes import completions, conversations, passed, responses
+from context_gateway.protocol.other_apis import MESSAGES, PASSED_ROUTES
+from context_gateway.routes import completions, conversations, passthrough, responses
 from context_gateway.routes.calls import (
     BODY,
     SERVICES,
@@ -24,8 +26,6 @@ from context_gateway.routes.calls import (
     respond,
     written,
 )
-from context_gateway.services import running_services
-from context_gateway.settings import Settings
 
 ADMISSION = web.AppKey("admission", Admission)
 
@@ -63,7 +63,7 @@ def make_app(settings: Settings) -> web.Application:
     app.on_shutdown.append(begin_to_drain)
     app.on_response_prepare.append(_add_cors_headers)
     app.add_routes([*completions.routes, *responses.routes, *conversations.routes])
-    app.add_routes([*passed.routes, *routes])
+    app.add_routes([*passthrough.routes, *routes])
     return app
 
 

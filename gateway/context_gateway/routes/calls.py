@@ -10,10 +10,8 @@ import msgspec
 from aiohttp import web
 
 import contextstore
-from context_gateway.admission import in_thread_if_large
-from context_gateway.chains.chain import Chain
-from context_gateway.chains.retries import Attempt
-from context_gateway.chains.tenants import Tenant
+from context_gateway.base.admission import in_thread_if_large
+from context_gateway.handlers.services import Services
 from context_gateway.protocol.errors import (
     ApiError,
     Json,
@@ -25,8 +23,10 @@ from context_gateway.protocol.errors import (
 )
 from context_gateway.protocol.ids import digest_text
 from context_gateway.protocol.items import as_listed
-from context_gateway.protocol.passed import MESSAGES
-from context_gateway.services import Services
+from context_gateway.protocol.other_apis import MESSAGES
+from context_gateway.recording.chain import Chain
+from context_gateway.recording.retries import Attempt
+from context_gateway.recording.tenants import Tenant
 from contextstore.policies import SIMPLE_STRATEGIES
 
 logger = logging.getLogger(__name__)

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from context_gateway.completions import Completion
+from context_gateway.handlers.completion_handler import Completion
 from context_gateway.protocol.chat_requests import parse_chat_request
 from context_gateway.routes.calls import SERVICES, TENANT, answering, caller_key, parsed, relayed
 

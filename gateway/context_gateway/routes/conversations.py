@@ -6,15 +6,15 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
-from context_gateway.chains import writes
-from context_gateway.chains.chain import Chain
-from context_gateway.chains.deletions import delete_conversation, delete_item
-from context_gateway.chains.places import describe_conversation, find_conversation, resolved
-from context_gateway.chains.retries import claim_key
-from context_gateway.chains.users import MEMORY, USER, user_of
 from context_gateway.protocol.errors import Json, invalid, not_found
 from context_gateway.protocol.items import as_listed, parse_items
 from context_gateway.protocol.requests import Metadata, decode
+from context_gateway.recording import writes
+from context_gateway.recording.chain import Chain
+from context_gateway.recording.deletions import delete_conversation, delete_item
+from context_gateway.recording.positions import describe_conversation, find_conversation, resolved
+from context_gateway.recording.retries import claim_key
+from context_gateway.recording.users import MEMORY, USER, user_of
 from context_gateway.routes.calls import (
     SERVICES,
     TENANT,

@@ -8,18 +8,18 @@ from itertools import count
 import msgspec
 from aiohttp import web
 
-from context_gateway.chains import writes
-from context_gateway.chains.chain import Chain, Stored
-from context_gateway.chains.deletions import delete_response
-from context_gateway.chains.places import find_place, find_response
-from context_gateway.chains.retries import earlier_response
+from context_gateway.handlers.response_handler import ResponseHandler
 from context_gateway.protocol.chat_requests import chat_names
 from context_gateway.protocol.chunks import Usage
 from context_gateway.protocol.errors import Json, Overflow, not_found, unsupported
 from context_gateway.protocol.ids import Group, group_of
 from context_gateway.protocol.items import COMPACTION
 from context_gateway.protocol.requests import Request, parse_request
-from context_gateway.response_handler import ResponseHandler
+from context_gateway.recording import writes
+from context_gateway.recording.chain import Chain, Stored
+from context_gateway.recording.deletions import delete_response
+from context_gateway.recording.positions import find_place, find_response
+from context_gateway.recording.retries import earlier_response
 from context_gateway.routes.calls import (
     SERVICES,
     TENANT,

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from context_gateway.admission import Admission
+from context_gateway.base.admission import Admission
 from context_gateway.protocol.requests import SETTING_BYTES_MAX
 
 Json = dict[str, Any]

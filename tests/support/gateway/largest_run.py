@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from context_gateway.admission import Admission
+from context_gateway.base.admission import Admission
 from support.fault_runs.largest_run import KEY, OTHER_KEY, Probe, Row
 from support.gateway import largest_bodies
 from support.gateway.gateways import announced_url

@@ -13,15 +13,15 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from context_gateway.admission import briefly, in_thread_if_large
-from context_gateway.chains.chain import Chain, Record
-from context_gateway.chains.places import Place
-from context_gateway.chains.retries import Attempt
-from context_gateway.chains.tenants import Known, Tenant
-from context_gateway.chains.users import USER, are_different, other_user, user_of
+from context_gateway.base.admission import briefly, in_thread_if_large
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
 from context_gateway.protocol.items import FORMAT
+from context_gateway.recording.chain import Chain, Record
+from context_gateway.recording.positions import Place
+from context_gateway.recording.retries import Attempt
+from context_gateway.recording.tenants import Known, Tenant
+from context_gateway.recording.users import USER, are_different, other_user, user_of
 from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
 # Windows are read without `segments`, where the record of each response would appear as a gap. They

@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from context_gateway.protocol.passed import PASSED_ROUTES, UsageScanner
+from context_gateway.protocol.other_apis import PASSED_ROUTES, UsageScanner
 from context_windows import read_usage
 from contextstore import Store
 from support.gateway.gateways import Gateway, error_of, running_gateway, user

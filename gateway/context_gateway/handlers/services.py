@@ -5,16 +5,16 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from context_gateway.call_queue import CallQueue
-from context_gateway.chains.recorder import Recorder
-from context_gateway.chains.tenants import Tenants
-from context_gateway.fitting import Fitter
-from context_gateway.limits import LimitTracker
-from context_gateway.metrics import CacheCollector, Metrics
+from context_gateway.base.metrics import CacheCollector, Metrics
+from context_gateway.base.settings import Settings
+from context_gateway.fitting.fitter import Fitter
+from context_gateway.fitting.limits import LimitTracker
 from context_gateway.protocol.ids import Hasher
-from context_gateway.settings import Settings
-from context_gateway.store_check import StoreCheck
-from context_gateway.upstream import Upstream
+from context_gateway.recording.recorder import Recorder
+from context_gateway.recording.store_check import StoreCheck
+from context_gateway.recording.tenants import Tenants
+from context_gateway.upstream.call_queue import CallQueue
+from context_gateway.upstream.client import Upstream
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 import aiohttp
 import msgspec
 
-from context_gateway.admission import hold, in_thread_if_large, weigh
+from context_gateway.base.admission import hold, in_thread_if_large, weigh
 from context_gateway.protocol.errors import ApiError
 from context_gateway.protocol.ids import Hasher
 from contextstore import AccessDenied, AsyncStore, RateLimited, Unavailable, WindowCache

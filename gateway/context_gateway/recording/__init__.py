@@ -33,7 +33,7 @@ Terms of this package:
 - A *record* (`Record`) is the message that completes a stored response. It has the response's id
   and fields, and is never sent to a model.
 - A *fingerprint* is a keyed hash of a message and all messages before it. Fingerprints find the
-  chain of a request that contains no ids (`protocol.recognition`).
+  chain of a request that contains no ids (`protocol.fingerprints`).
 - A *view* (`View`) is the part of a chain that one caller may read. It is needed when a chain was
   found by fingerprints, because different callers can send equal messages.
 

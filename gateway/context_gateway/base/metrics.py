@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Proc
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.registry import Collector
 
-from context_gateway.protocol.bills import Bill
+from context_gateway.protocol.usage import Bill
 from context_windows import Cache, read_usage
 
 PREFIX = "contextstore_gateway"

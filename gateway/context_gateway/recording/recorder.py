@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_gateway.admission import (
+from context_gateway.base.admission import (
     REQUEST_BYTES,
     in_thread_if_large,
     is_memory_wanted,
@@ -27,16 +27,16 @@ from context_gateway.admission import (
     used_bytes,
     wait_for_turn,
 )
-from context_gateway.chains.chain import Chain
-from context_gateway.chains.recognition import Match, continued_chat, find_match, remember_turns
-from context_gateway.chains.tenants import Tenant
-from context_gateway.chains.users import user_of
-from context_gateway.chains.writes import configure, in_batches
-from context_gateway.metrics import Metrics
-from context_gateway.protocol.bills import Bill
+from context_gateway.base.metrics import Metrics
 from context_gateway.protocol.errors import ApiError, Json
+from context_gateway.protocol.fingerprints import History
 from context_gateway.protocol.ids import random_text
-from context_gateway.protocol.recognition import History
+from context_gateway.protocol.usage import Bill
+from context_gateway.recording.chain import Chain
+from context_gateway.recording.recognition import Match, continued_chat, find_match, remember_turns
+from context_gateway.recording.tenants import Tenant
+from context_gateway.recording.users import user_of
+from context_gateway.recording.writes import configure, in_batches
 from contextstore import Conflict, ContextStoreError, NotFound
 
 logger = logging.getLogger(__name__)

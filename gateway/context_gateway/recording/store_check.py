@@ -6,7 +6,7 @@ import ssl
 
 import aiohttp
 
-from context_gateway.metrics import Metrics
+from context_gateway.base.metrics import Metrics
 
 logger = logging.getLogger(__name__)
 

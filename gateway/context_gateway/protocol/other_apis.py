@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from context_gateway.protocol.bills import Bill
 from context_gateway.protocol.errors import Json
+from context_gateway.protocol.usage import Bill
 from context_windows import Usage, read_usage
 
 MESSAGES = "/v1/messages"

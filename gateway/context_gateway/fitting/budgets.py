@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from itertools import takewhile
 
-from context_gateway.checks import is_last_message_cut
-from context_gateway.fitting import Fitter
-from context_gateway.limits import RATIO_MIN, Compaction, ModelLimits
+from context_gateway.fitting.checks import is_last_message_cut
+from context_gateway.fitting.fitter import Fitter
+from context_gateway.fitting.limits import RATIO_MIN, Compaction, ModelLimits
 from context_gateway.protocol.errors import Json, Overflow
 from context_gateway.protocol.histories import (
     ends_with_question,

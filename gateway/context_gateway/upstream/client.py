@@ -15,10 +15,10 @@ from weakref import WeakSet
 import aiohttp
 import msgspec
 
-from context_gateway import ollama
-from context_gateway.admission import ANSWER_COPIES, briefly, hold, hold_chunk, release_copies
-from context_gateway.metrics import Metrics
-from context_gateway.pacing import Pacer
+from context_gateway.base.admission import ANSWER_COPIES, briefly, hold, hold_chunk, release_copies
+from context_gateway.base.metrics import Metrics
+from context_gateway.base.pacing import Pacer
+from context_gateway.base.settings import Settings
 from context_gateway.protocol.answers import first_choice
 from context_gateway.protocol.chat_requests import max_tokens_of
 from context_gateway.protocol.errors import (
@@ -36,7 +36,7 @@ from context_gateway.protocol.refusals import (
     is_context_full,
     listed_limit,
 )
-from context_gateway.settings import Settings
+from context_gateway.upstream import ollama
 
 logger = logging.getLogger(__name__)
 

@@ -4,9 +4,9 @@ including any copies of them."""
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 
-from context_gateway.chains.chain import ALL_ITEMS, Chain, Stored, stored_response
-from context_gateway.chains.writes import Opened
 from context_gateway.protocol.ids import INPUT, group_of, is_chain
+from context_gateway.recording.chain import ALL_ITEMS, Chain, Stored, stored_response
+from context_gateway.recording.writes import Opened
 from contextstore import NotFound
 
 

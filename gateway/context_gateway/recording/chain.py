@@ -8,13 +8,13 @@ from urllib.parse import quote
 
 import msgspec
 
-from context_gateway.chains.tenants import CHAINS_MAX, Known, Tenant
 from context_gateway.protocol.errors import Json
+from context_gateway.protocol.fingerprints import FINGERPRINT, essence, without_fingerprint
 from context_gateway.protocol.histories import is_system
 from context_gateway.protocol.ids import INPUT, Group, group_of
 from context_gateway.protocol.items import FORMAT, as_listed
 from context_gateway.protocol.outputs import ending_marks
-from context_gateway.protocol.recognition import FINGERPRINT, essence, without_fingerprint
+from context_gateway.recording.tenants import CHAINS_MAX, Known, Tenant
 from contextstore import ContextInfo, NotFound, Window
 
 RECORD_PART = "data-response"

@@ -10,19 +10,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from context_gateway.admission import in_thread_if_large
-from context_gateway.chains.chain import ALL_ITEMS, Chain, Record, Stored, View, stored_response
-from context_gateway.chains.recognition import Match, find_match
-from context_gateway.chains.tenants import Known, Tenant
-from context_gateway.chains.users import (
-    SHARED,
-    USER,
-    are_different,
-    missing_metadata,
-    other_user,
-    user_of,
-)
+from context_gateway.base.admission import in_thread_if_large
 from context_gateway.protocol.errors import ApiError, Json, needs_store, not_found
+from context_gateway.protocol.fingerprints import TURN_PREFIX, History, without_fingerprint
 from context_gateway.protocol.histories import is_system
 from context_gateway.protocol.ids import Group, Hasher, group_of, is_chain, random_text
 from context_gateway.protocol.items import (
@@ -35,8 +25,18 @@ from context_gateway.protocol.items import (
     output_digest,
     prefix_digests,
 )
-from context_gateway.protocol.recognition import TURN_PREFIX, History, without_fingerprint
 from context_gateway.protocol.requests import Request
+from context_gateway.recording.chain import ALL_ITEMS, Chain, Record, Stored, View, stored_response
+from context_gateway.recording.recognition import Match, find_match
+from context_gateway.recording.tenants import Known, Tenant
+from context_gateway.recording.users import (
+    SHARED,
+    USER,
+    are_different,
+    missing_metadata,
+    other_user,
+    user_of,
+)
 from contextstore import NotFound
 
 ANCHORS_MAX = 4

@@ -22,15 +22,15 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import NamedTuple, TypeVar
 
-from context_gateway.admission import hold, in_thread_if_large, used_bytes
-from context_gateway.call_queue import CallQueue
-from context_gateway.protocol.bills import estimated_tokens
+from context_gateway.base.admission import hold, in_thread_if_large, used_bytes
 from context_gateway.protocol.chunks import read_usage
 from context_gateway.protocol.errors import ApiError, ContextFull, Json, Overflow
 from context_gateway.protocol.histories import lasting_messages
 from context_gateway.protocol.items import prefix_digests
 from context_gateway.protocol.refusals import ceiling_allowed, images_allowed
-from context_gateway.upstream import Prompt, Upstream
+from context_gateway.protocol.usage import estimated_tokens
+from context_gateway.upstream.call_queue import CallQueue
+from context_gateway.upstream.client import Prompt, Upstream
 
 # A caller can influence an error: the server may echo the request, and some texts have more tokens
 # than we count. So what is learned applies only to requests that continue the earlier request.

@@ -33,7 +33,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_gateway.pacing import Pacer
+from context_gateway.base.pacing import Pacer
 from context_gateway.protocol.errors import ApiError
 
 BODY_BYTES_MAX = 64 << 20

@@ -13,20 +13,20 @@ from functools import partial
 
 import msgspec
 
-from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, used_bytes
-from context_gateway.chains.recorder import Chat
-from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import check_files, report_headers
-from context_gateway.fitting import recorded_settings
-from context_gateway.limits import Caller, ModelLimits
+from context_gateway.base.admission import ANSWER_COPIES, hold, hold_chunk, used_bytes
+from context_gateway.fitting.budgets import Count, RequestFitter
+from context_gateway.fitting.checks import check_files, report_headers
+from context_gateway.fitting.fitter import recorded_settings
+from context_gateway.fitting.limits import Caller, ModelLimits
+from context_gateway.handlers.services import Services
 from context_gateway.protocol.answers import Answer
-from context_gateway.protocol.bills import UsageFilter, bill_for, estimated_tokens
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names, max_tokens_of
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
 from context_gateway.protocol.outputs import ENDINGS, ending_marks
-from context_gateway.request_fitter import Count, RequestFitter
-from context_gateway.services import Services
-from context_gateway.upstream import Prompt
+from context_gateway.protocol.usage import UsageFilter, bill_for, estimated_tokens
+from context_gateway.recording.recorder import Chat
+from context_gateway.recording.tenants import Tenant
+from context_gateway.upstream.client import Prompt
 
 
 class Completion:

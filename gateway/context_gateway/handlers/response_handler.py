@@ -17,25 +17,18 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
-from context_gateway.admission import hold, in_thread_if_large, used_bytes
-from context_gateway.chains import retries, writes
-from context_gateway.chains.chain import Chain, Record
-from context_gateway.chains.deletions import erase_refused
-from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
-from context_gateway.chains.recognition import remember_turns
-from context_gateway.chains.recorder import Chat
-from context_gateway.chains.retries import Attempt
-from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import (
+from context_gateway.base.admission import hold, in_thread_if_large, used_bytes
+from context_gateway.fitting.budgets import Count, RequestFitter
+from context_gateway.fitting.checks import (
     AnyWindow,
     check_window,
     is_cramped,
     is_last_message_cut,
     report_headers,
 )
-from context_gateway.fitting import BUDGET_MAX, ITEMS_MAX, budget_within, recorded_settings
-from context_gateway.limits import Caller, ModelLimits
-from context_gateway.protocol.bills import Bill, bill_for
+from context_gateway.fitting.fitter import BUDGET_MAX, ITEMS_MAX, budget_within, recorded_settings
+from context_gateway.fitting.limits import Caller, ModelLimits
+from context_gateway.handlers.services import Services
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
 from context_gateway.protocol.histories import ends_with_question, ends_with_user
 from context_gateway.protocol.ids import Group, new_chain, random_text
@@ -49,9 +42,21 @@ from context_gateway.protocol.items import (
 from context_gateway.protocol.outputs import Output, ending_marks
 from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
-from context_gateway.request_fitter import Count, RequestFitter
-from context_gateway.services import Services
-from context_gateway.upstream import Prompt
+from context_gateway.protocol.usage import Bill, bill_for
+from context_gateway.recording import retries, writes
+from context_gateway.recording.chain import Chain, Record
+from context_gateway.recording.deletions import erase_refused
+from context_gateway.recording.positions import (
+    Place,
+    find_place,
+    previous_not_found,
+    with_loaded_tools,
+)
+from context_gateway.recording.recognition import remember_turns
+from context_gateway.recording.recorder import Chat
+from context_gateway.recording.retries import Attempt
+from context_gateway.recording.tenants import Tenant
+from context_gateway.upstream.client import Prompt
 from context_windows import FittedWindow, model_profile
 from contextstore import (
     Conflict,

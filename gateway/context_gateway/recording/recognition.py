@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from context_gateway.admission import briefly, in_thread_if_large
-from context_gateway.chains.chain import Chain
-from context_gateway.chains.tenants import Tenant
-from context_gateway.chains.users import user_of
+from context_gateway.base.admission import briefly, in_thread_if_large
 from context_gateway.protocol.errors import Json
+from context_gateway.protocol.fingerprints import FINGERPRINT, Alignment, History
 from context_gateway.protocol.histories import text_of
-from context_gateway.protocol.recognition import FINGERPRINT, Alignment, History
+from context_gateway.recording.chain import Chain
+from context_gateway.recording.tenants import Tenant
+from context_gateway.recording.users import user_of
 from contextstore import NotFound
 
 CANDIDATES_MAX = 16

@@ -18,9 +18,9 @@ from urllib.parse import urlsplit
 
 import click
 
-from context_gateway import tls
-from context_gateway.secret import read_secret
-from context_gateway.settings import Settings
+from context_gateway.base.settings import Settings
+from context_gateway.server import tls
+from context_gateway.server.secret import read_secret
 
 logger = logging.getLogger(__name__)
 

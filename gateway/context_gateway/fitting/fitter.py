@@ -10,13 +10,13 @@ from typing import Any
 from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
-from context_gateway.admission import in_slices, in_thread, used_bytes
-from context_gateway.chains.recorder import RecordedSettings
-from context_gateway.chains.tenants import CHECK_S, Tenant
-from context_gateway.checks import check_files
-from context_gateway.limits import ModelLimits
+from context_gateway.base.admission import in_slices, in_thread, used_bytes
+from context_gateway.base.settings import Settings
+from context_gateway.fitting.checks import check_files
+from context_gateway.fitting.limits import ModelLimits
 from context_gateway.protocol.errors import Json, Overflow, invalid
-from context_gateway.settings import Settings
+from context_gateway.recording.recorder import RecordedSettings
+from context_gateway.recording.tenants import CHECK_S, Tenant
 from context_windows import (
     UNLIMITED,
     BudgetTooSmallError,

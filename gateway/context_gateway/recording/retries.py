@@ -10,13 +10,13 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from context_gateway.chains.chain import Chain, stored_response
-from context_gateway.chains.places import Place
-from context_gateway.chains.tenants import Tenant
-from context_gateway.chains.users import USER
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import CHAIN_CHARS, Group, digest_text, new_chain, random_text
 from context_gateway.protocol.requests import Request
+from context_gateway.recording.chain import Chain, stored_response
+from context_gateway.recording.positions import Place
+from context_gateway.recording.tenants import Tenant
+from context_gateway.recording.users import USER
 from contextstore import Conflict
 
 RETRY_S = 660

@@ -6,10 +6,9 @@ from contextlib import aclosing
 import msgspec
 from aiohttp import web
 
-from context_gateway.admission import in_thread_if_large
-from context_gateway.protocol.bills import Bill, estimated_tokens
+from context_gateway.base.admission import in_thread_if_large
 from context_gateway.protocol.errors import ApiError, Reply
-from context_gateway.protocol.passed import (
+from context_gateway.protocol.other_apis import (
     MESSAGES,
     PASSED_ROUTES,
     TEXT_ROUTES,
@@ -18,6 +17,7 @@ from context_gateway.protocol.passed import (
     model_name,
     surely_read,
 )
+from context_gateway.protocol.usage import Bill, estimated_tokens
 from context_gateway.routes.calls import BODY, SERVICES, TENANT, answering, caller_key, relayed
 from context_windows import model_profile
 

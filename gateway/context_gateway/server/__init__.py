@@ -1,0 +1,1 @@
+"""The command `contextstore gateway`, and the files that it reads: certificates and its secret."""

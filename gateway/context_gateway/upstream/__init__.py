@@ -1,0 +1,1 @@
+"""Calls the model server, queues calls that share its memory, and reads its models' limits."""
