@@ -12,7 +12,7 @@ import pytest
 from context_gateway.protocol.ids import Hasher
 from context_gateway.recording import writes
 from context_gateway.recording.chain import Chain
-from context_gateway.recording.positions import Place
+from context_gateway.recording.positions import Position
 from context_gateway.recording.tenants import Key, Tenant
 from context_gateway.routes.calls import as_api_error
 from contextstore import AsyncStore, NotFound, Store, Window
@@ -251,8 +251,8 @@ def test_a_window_has_its_own_settings_also_where_others_leave_the_version_as_it
             chain = Chain(Tenant(client, ACME, Hasher(b"secret")), name)
             await client.context(name, **settings).window("openai")
             await client.request("PUT", chain.path, theirs)
-            place = Place(chain, len(said), [{"type": "message", **user("Two")}], "")
-            return (await writes.open_window(chain, place, settings)).window
+            position = Position(chain, len(said), [{"type": "message", **user("Two")}], "")
+            return (await writes.open_window(chain, position, settings)).window
 
     window = asyncio.run(read())
     assert window.messages[0]["content"] == "Mine"

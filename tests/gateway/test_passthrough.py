@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from context_gateway.protocol.other_apis import PASSED_ROUTES, UsageScanner
+from context_gateway.protocol.other_apis import PASSTHROUGH_ROUTES, UsageScanner
 from context_windows import read_usage
 from contextstore import Store
 from support.gateway.gateways import Gateway, error_of, running_gateway, user
@@ -65,7 +65,7 @@ def ask(gateway: Gateway, *messages: Json, model: str = "qwen3", **body: object)
 def test_any_bytes_pass_in_both_directions(gateway: Gateway, server: PlainServer) -> None:
     sent, answer = bytes(range(256)), Response([b"\xff\x00", b"RIFF"], "audio/wav")
     headers = {"Content-Type": "multipart/form-data; boundary=x", "Anthropic-Beta": "b"}
-    for path in PASSED_ROUTES:
+    for path in PASSTHROUGH_ROUTES:
         server.routes[path] = answer
         response = gateway.http.post(f"{path}?beta=true", content=sent, headers=headers)
 
@@ -105,7 +105,7 @@ def test_each_route_needs_a_key_that_may_write(
     def post(path: str, key: str) -> httpx.Response:
         return gateway.http.post(path, json={}, headers={"Authorization": "", "X-Api-Key": key})
 
-    for path in PASSED_ROUTES:
+    for path in PASSTHROUGH_ROUTES:
         assert [post(path, key).status_code for key in ("", keys["reader"])] == [401, 403]
     assert not server.posts
     refusal = post("/v1/messages", "wrong").json()
@@ -259,5 +259,8 @@ def test_usage_is_found_wherever_the_response_is_split(
         scanner = UsageScanner()
         scanner.feed(whole[:at])
         scanner.feed(whole[at:])
-        bill = scanner.bill("model", 50)
-        assert bill and (read_usage(bill.usage)[:3], bill.is_estimate) == (expected, is_estimate)
+        usage = scanner.usage("model", 50)
+        assert usage and (read_usage(usage.counts)[:3], usage.is_estimate) == (
+            expected,
+            is_estimate,
+        )

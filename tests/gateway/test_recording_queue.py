@@ -12,7 +12,7 @@ from context_gateway.base.admission import Admission
 from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.errors import ApiError
 from context_gateway.protocol.ids import Hasher
-from context_gateway.protocol.usage import bill_for
+from context_gateway.protocol.usage import usage_for
 from context_gateway.recording.recorder import Chat, Recorder
 from context_gateway.recording.tenants import Key, Tenant
 
@@ -30,13 +30,13 @@ class SlowStore:
 
     async def chat(self, text: str) -> None:
         turn = [{"role": role, "content": text} for role in ("user", "assistant")]
-        bill = bill_for(Answer(), "model", 1, 0)
+        usage = usage_for(Answer(), "model", 1, 0)
 
         async def body() -> AsyncIterator[bytes]:
             yield json.dumps(text).encode()
 
         async with self._gate.admitted("key", None, body()):
-            chat = Chat([*turn, turn[0]], turn[1:], "openai", bill, {}, {}, {})
+            chat = Chat([*turn, turn[0]], turn[1:], "openai", usage, {}, {}, {})
             self._recorder.record(self._tenant, chat)
 
     async def _search(self, *arguments: object, **options: object) -> None:

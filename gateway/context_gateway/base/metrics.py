@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Proc
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.registry import Collector
 
-from context_gateway.protocol.usage import Bill
+from context_gateway.protocol.usage import CallUsage
 from context_windows import Cache, read_usage
 
 PREFIX = "contextstore_gateway"
@@ -43,10 +43,10 @@ class Metrics:
             registry=self.registry,
         )
 
-    def count_tokens(self, bill: Bill) -> None:
+    def count_tokens(self, usage: CallUsage) -> None:
         """Add the token usage of one model call to the counters."""
-        counts = read_usage(bill.usage)
-        if bill.is_estimate:
+        counts = read_usage(usage.counts)
+        if usage.is_estimate:
             self.estimates.inc()
         self.tokens.labels("input").inc(counts.input)
         self.tokens.labels("cached").inc(counts.cache_read)

@@ -23,7 +23,7 @@ from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names, max_tokens_of
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
 from context_gateway.protocol.outputs import ENDINGS, ending_marks
-from context_gateway.protocol.usage import UsageFilter, bill_for, estimated_tokens
+from context_gateway.protocol.usage import UsageFilter, estimated_tokens, usage_for
 from context_gateway.recording.recorder import Chat
 from context_gateway.recording.tenants import Tenant
 from context_gateway.upstream.client import Prompt
@@ -162,17 +162,17 @@ class Completion:
         one. For an unfinished answer, the store receives only the usage."""
         request, services = self._request, self._services
         services.limit_tracker.learn(self._caller, self._limits, self._window_tokens, answer.usage)
-        bill = bill_for(answer, request.model, self._tokens, self._left_out_tokens)
-        services.metrics.count_tokens(bill)
+        usage = usage_for(answer, request.model, self._tokens, self._left_out_tokens)
+        services.metrics.count_tokens(usage)
         if self._tenant is not None and answer.finish_reason is None:
-            services.recorder.report(self._tenant, bill)
+            services.recorder.report(self._tenant, usage)
         elif self._tenant is not None:
             settings = recorded_settings(
                 request.model, self._limits, self._named, services.settings
             )
             message, reason = answer.message(), (answer.finish_reason or "").lower()
             marks = ending_marks(ENDINGS.get(reason, reason), calls_tools="tool_calls" in message)
-            chat = Chat(request.messages, [message], "openai", bill, self._names, settings, marks)
+            chat = Chat(request.messages, [message], "openai", usage, self._names, settings, marks)
             services.recorder.record(self._tenant, chat)
 
 

@@ -42,13 +42,13 @@ from context_gateway.protocol.items import (
 from context_gateway.protocol.outputs import Output, ending_marks
 from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
-from context_gateway.protocol.usage import Bill, bill_for
+from context_gateway.protocol.usage import CallUsage, usage_for
 from context_gateway.recording import retries, writes
 from context_gateway.recording.chain import Chain, Record
 from context_gateway.recording.deletions import erase_refused
 from context_gateway.recording.positions import (
-    Place,
-    find_place,
+    Position,
+    find_position,
     previous_not_found,
     with_loaded_tools,
 )
@@ -114,48 +114,50 @@ class ResponseHandler:
 
     async def count_tokens(self) -> int:
         """Return the number of tokens in the window that the model would receive."""
-        place = await find_place(self._tenant, self._request, self._names)
-        self._request = await with_loaded_tools(self._request, place)
-        await self._learn_model(place)
+        position = await find_position(self._tenant, self._request, self._names)
+        self._request = await with_loaded_tools(self._request, position)
+        await self._learn_model(position)
         count = None if self._limits.may_cut else self._count  # Ollama would run the model.
-        return (await self._fitted(place, count)).used_tokens
+        return (await self._fitted(position, count)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """Generate the response, and yield its stream events in batches as they become available.
         An empty batch is a keep-alive."""
         started_s, request = time.monotonic(), self._request
-        place = await find_place(self._tenant, request, self._names, may_assume=request.is_stored)
-        self._request = request = await with_loaded_tools(request, place)
-        await self._learn_model(place)
+        position = await find_position(
+            self._tenant, request, self._names, may_assume=request.is_stored
+        )
+        self._request = request = await with_loaded_tools(request, position)
+        await self._learn_model(position)
         try:
-            if earlier := await self._earlier_response(place):
+            if earlier := await self._earlier_response(position):
                 self.response = earlier
                 yield replayed_events(earlier)
                 return
             async with AsyncExitStack() as on_failure:
-                is_new = request.is_stored and await self._store_input(place, on_failure)
-                prompt = await self._first_prompt(place)
+                is_new = request.is_stored and await self._store_input(position, on_failure)
+                prompt = await self._first_prompt(position)
                 self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
-                group = Group.of_response(chain_id, place.digest, self._attempt.nonce())
+                group = Group.of_response(chain_id, position.digest, self._attempt.nonce())
                 output, events = Output(group, request.tools, request.model), self._begin(group)
 
                 def discard() -> None:
                     nonlocal output
                     output = Output(group, request.tools, request.model)
 
-                async with aclosing(self._answer(place, prompt, discard)) as answer:
+                async with aclosing(self._answer(position, prompt, discard)) as answer:
                     async for chunks in answer:
                         # The model has started, so report its token usage even if the request
                         # fails.
                         if events:
-                            on_failure.callback(lambda: self._report(self._bill(output)))
+                            on_failure.callback(lambda: self._report(self._count_usage(output)))
                         yield events + [event for chunk in chunks for event in output.feed(chunk)]
                         events = []
                 events += output.finish()
                 self._learn(output)
                 ended = self._ended(output)
-                await self._commit(output, ended, place, is_new=is_new)
+                await self._commit(output, ended, position, is_new=is_new)
                 self._record(output)
                 on_failure.pop_all()
         except (ApiError, InvalidRequest, TooLarge) as error:
@@ -173,21 +175,21 @@ class ResponseHandler:
         self.response = {**ended, "output": output.items}
         yield [*events, {"type": f"response.{ended['status']}", "response": self.response}]
 
-    async def _earlier_response(self, place: Place) -> Json | None:
+    async def _earlier_response(self, position: Position) -> Json | None:
         """Return the stored response if this request repeats an earlier one, and otherwise None."""
         if self._tenant is None or not self._request.is_stored:
             return None
-        self._attempt = self._attempt.at(self._tenant, self._request, place)
-        asked = self._tenant, place, self._attempt
+        self._attempt = self._attempt.at(self._tenant, self._request, position)
+        asked = self._tenant, position, self._attempt
         keyed = await retries.earlier_response(*asked)
         return keyed or await retries.retried_response(*asked, self._request.user)
 
-    async def _learn_model(self, place: Place) -> None:
+    async def _learn_model(self, position: Position) -> None:
         request, caller = self._request, self._caller
         if request.conversation or request.body.previous_response_id:
             # A chat with a view may be shared by other callers, so its id must not key learned
             # limits.
-            own_id = place.chain.id if place.chain and not place.view else random_text()
+            own_id = position.chain.id if position.chain and not position.view else random_text()
             self._caller = await caller.in_chat([own_id, request.is_stored])
         else:
             history = [{"role": "system", "content": request.body.instructions}, *request.items]
@@ -232,14 +234,14 @@ class ResponseHandler:
             settings["model_family"] = self._settings.model_family
         return settings
 
-    async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
+    async def _store_input(self, position: Position, on_failure: AsyncExitStack) -> bool:
         """Store the request's new input items. Returns True if they went into a newly created chat,
         and False if they extend an existing one."""
         assert self._tenant is not None
-        if place.view is None:
+        if position.view is None:
             fitter = self._request_fitter([] if self._request.names_stored else self._request.items)
             self._limits = await fitter.with_fixed_tokens(_for_store(self._limits))
-        chain, is_new = await writes.writable_chain(self._tenant, place, self._attempt)
+        chain, is_new = await writes.writable_chain(self._tenant, position, self._attempt)
         settings = self._window_settings()
         if is_new:
             # With an idempotency key, a retry may be using the same chat, so it must not be purged.
@@ -254,28 +256,30 @@ class ResponseHandler:
             own |= {"instructions": None, "tools": None}
             fields = own | first | self._settings.policy_field()
             await writes.configure(chain, fields, key=self._attempt.nonce())
-        if place.view is not None:
-            self._stored = chain, await writes.store_input(chain, place)
+        if position.view is not None:
+            self._stored = chain, await writes.store_input(chain, position)
             return False
-        self._stored = chain, (opened := await writes.open_window(chain, place, settings))
+        self._stored = chain, (opened := await writes.open_window(chain, position, settings))
         assert opened.window is not None
         if self._request.truncation == "disabled" and await chain.has_lost(opened.window):
             advice = 'This chat has outgrown it before. Use truncation "auto".'
             raise Overflow(advice, self._limits.limit)
-        return chain is not place.chain
+        return chain is not position.chain
 
-    async def _fitted(self, place: Place, count: Count | None = None) -> FittedWindow[Json]:
+    async def _fitted(self, position: Position, count: Count | None = None) -> FittedWindow[Json]:
         """Build the window in the gateway with the library's `fit`, instead of asking the store.
 
         This is needed if the request is not stored, or if its stored chat may contain other
         callers' messages, which must be filtered out first.
         """
-        request, items = self._request, place.items
+        request, items = self._request, position.items
         if not request.names_stored:
             items = await in_thread_if_large(lambda: envelopes_first(request.items))
-        elif place.chain is not None:
-            head_seq = place.parent_seq
-            earlier = await place.chain.history(place.view, head_seq, ITEMS_MAX, is_visible=True)
+        elif position.chain is not None:
+            head_seq = position.parent_seq
+            earlier = await position.chain.history(
+                position.view, head_seq, ITEMS_MAX, is_visible=True
+            )
             if earlier.has_more and request.truncation == "disabled":
                 raise Overflow(f'More than {ITEMS_MAX} items need truncation "auto".', None)
             items = [item for _, item in earlier.items] + items
@@ -289,40 +293,40 @@ class ResponseHandler:
         return window
 
     def _answer(
-        self, place: Place, prompt: Prompt, discard: Callable[[], None]
+        self, position: Position, prompt: Prompt, discard: Callable[[], None]
     ) -> AsyncGenerator[list[Json], None]:
         return self._services.limit_tracker.answer(
             self._caller,
             self._limits,
             prompt,
-            partial(self._next_prompt, place),
+            partial(self._next_prompt, position),
             partial(self._services.upstream.complete, self._caller.api_key),
             may_shrink=self._request.truncation == "auto",
             # Without a stream, the caller has seen nothing of an answer that breaks off.
             discard=None if self._request.body.stream else discard,
         )
 
-    async def _first_prompt(self, place: Place) -> Prompt:
+    async def _first_prompt(self, position: Position) -> Prompt:
         if self._stored is None or (window := self._stored[1].window) is None:
-            return await self._prompt(await self._fitted(place, self._count))
+            return await self._prompt(await self._fitted(position, self._count))
         chain, opened = self._stored
-        if (own := await self._better_window(place, window)) is not None:
+        if (own := await self._better_window(position, window)) is not None:
             self._stored = chain, replace(opened, window=None)
             return await self._prompt(own)
         self._stored = chain, opened.without_text()
         return await self._prompt(window)
 
-    async def _better_window(self, place: Place, stored: Window) -> FittedWindow[Json] | None:
+    async def _better_window(self, position: Position, stored: Window) -> FittedWindow[Json] | None:
         """Return the library's window if the store's lacks something that may fit after all. The
         store can neither take room from the answer nor ask the model server for its count."""
         request, limits = self._request, self._limits
         if request.truncation == "disabled" or limits.limit is None:
             return None
         if is_cramped(stored) or (ends_with_user(request.items) and is_last_message_cut(stored)):
-            return await self._fitted(place, self._count)
+            return await self._fitted(position, self._count)
         may_be_whole = not (request.names_stored or limits.compaction or limits.may_cut)
         if may_be_whole and stored.body["rewritten_version"] and self._named is None:
-            window = await self._fitted(place, self._count)
+            window = await self._fitted(position, self._count)
             if self._limits.compaction is None:
                 return window
             self._limits, self._left_out_tokens = _for_store(self._limits), 0
@@ -354,12 +358,14 @@ class ResponseHandler:
         self._tokens = window.used_tokens
         return Prompt(body, window.used_tokens, images)
 
-    async def _next_prompt(self, place: Place, limits: ModelLimits) -> tuple[ModelLimits, Prompt]:
+    async def _next_prompt(
+        self, position: Position, limits: ModelLimits
+    ) -> tuple[ModelLimits, Prompt]:
         """Build the prompt for a retry."""
         is_undercounted = limits.token_ratio > max(1, self._limits.token_ratio)
         self._limits = limits
         if self._stored is None or self._stored[1].window is None:
-            prompt = await self._prompt(await self._fitted(place))
+            prompt = await self._prompt(await self._fitted(position))
             return self._limits, prompt
         (chain, opened), settings = self._stored, self._window_settings()
         read = partial(writes.reread_window, chain, opened.input_seq, settings)
@@ -399,12 +405,14 @@ class ResponseHandler:
             ending = {"status": "incomplete", "incomplete_details": {"reason": reason}}
         return {**self.response, **ending, "usage": usage}
 
-    async def _commit(self, output: Output, ended: Json, place: Place, *, is_new: bool) -> None:
+    async def _commit(
+        self, output: Output, ended: Json, position: Position, *, is_new: bool
+    ) -> None:
         if self._stored is None:
             return
         (chain, opened), fingerprint = self._stored, ""
         items, lookups = envelopes_first([*map(without_logprobs, output.items)]), {}
-        if (carried := place.carried) is not None:
+        if (carried := position.carried) is not None:
             history = await in_thread_if_large(lambda: carried.history.extended(items))
             start = len(carried.history.messages)
             items, fingerprint = history.with_fingerprints(carried.fingerprint, start)
@@ -424,7 +432,7 @@ class ResponseHandler:
             may_have_tools=self._request.loads_tools,
             request=self._attempt.body,
             fingerprint=fingerprint,
-            view=place.view,
+            view=position.view,
         )
         try:
             await writes.commit(chain, opened, items, record)
@@ -436,30 +444,30 @@ class ResponseHandler:
     def _record(self, output: Output) -> None:
         """Add a finished response's token usage to the metrics, and make sure that the store counts
         it. With `--record-all`, also save the chat of a request that has `store: false`."""
-        request, bill = self._request, self._bill(output)
+        request, usage = self._request, self._count_usage(output)
         if self._stored:
-            if bill.is_estimate:  # Exact usage was already stored with the response.
-                self._report(bill)
+            if usage.is_estimate:  # Exact usage was already stored with the response.
+                self._report(usage)
         elif self._tenant is None or not self._settings.record_all or request.names_stored:
-            self._report(bill)
+            self._report(usage)
         else:
             answer = [*map(without_logprobs, output.items)]
             settings = recorded_settings(request.model, self._limits, self._named, self._settings)
             asked, answer = envelopes_first(request.items), envelopes_first(answer)
             calls_tools = any(item["type"] in CALLS for item in output.items)
             marks = ending_marks(output.incomplete_reason, calls_tools=calls_tools)
-            chat = Chat(asked, answer, FORMAT, bill, self._names, settings, marks)
+            chat = Chat(asked, answer, FORMAT, usage, self._names, settings, marks)
             self._services.recorder.record(self._tenant, chat)
 
-    def _bill(self, output: Output) -> Bill:
+    def _count_usage(self, output: Output) -> CallUsage:
         """Return the model call's token usage and add it to the metrics. Call this only once."""
-        bill = bill_for(output.answer, self._request.model, self._tokens, self._left_out_tokens)
-        self._services.metrics.count_tokens(bill)
-        return bill
+        usage = usage_for(output.answer, self._request.model, self._tokens, self._left_out_tokens)
+        self._services.metrics.count_tokens(usage)
+        return usage
 
-    def _report(self, bill: Bill) -> None:
+    def _report(self, usage: CallUsage) -> None:
         if self._tenant is not None:
-            self._services.recorder.report(self._tenant, bill)
+            self._services.recorder.report(self._tenant, usage)
 
 
 def _for_store(limits: ModelLimits) -> ModelLimits:

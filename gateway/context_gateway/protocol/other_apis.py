@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from context_gateway.protocol.errors import Json
-from context_gateway.protocol.usage import Bill
+from context_gateway.protocol.usage import CallUsage
 from context_windows import Usage, read_usage
 
 MESSAGES = "/v1/messages"
@@ -20,7 +20,7 @@ TEXT_ROUTES = (
     *("/v1/score", "/score", "/classify", "/pooling", "/v2/embed", "/v2/rerank"),  # vLLM
 )
 """The routes on which a model reads text. If the server reports no usage, it is estimated."""
-PASSED_ROUTES = (
+PASSTHROUGH_ROUTES = (
     *TEXT_ROUTES,
     *(f"{MESSAGES}/count_tokens", "/tokenize", "/detokenize", "/apply-template", "/v1/moderations"),
     *("/v1/audio/speech", "/v1/audio/transcriptions", "/v1/audio/translations"),
@@ -95,7 +95,7 @@ class UsageScanner:
                 if len(value) < USAGE_BYTES_MAX:  # The object may end in the next fragment.
                     self._tail = text[field.start() :]
 
-    def bill(self, model: str, guessed_input_tokens: int) -> Bill | None:
+    def usage(self, model: str, guessed_input_tokens: int) -> CallUsage | None:
         """Return the reported usage. If the server has reported none, assume `guessed_input_tokens`
         and one token for each event of a stream, or return None if that guess is 0."""
         found = self._usage
@@ -106,7 +106,9 @@ class UsageScanner:
             "completion_tokens": found.output or self._events,
             "prompt_tokens_details": {"cached_tokens": found.cache_read},
         }
-        return Bill(usage, model, 0, not found.input or (self._events > 0 and not found.output))
+        return CallUsage(
+            usage, model, 0, not found.input or (self._events > 0 and not found.output)
+        )
 
     def _note(self, counts: Json) -> None:
         match counts:

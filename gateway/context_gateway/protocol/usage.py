@@ -17,10 +17,10 @@ line cannot be the usage chunk that the filter removes, so it is passed on at on
 _TEXTS = ("content", "refusal", "reasoning_content", "reasoning")
 
 
-class Bill(NamedTuple):
+class CallUsage(NamedTuple):
     """The token usage of one model call."""
 
-    usage: Json
+    counts: Json
     """The token counts, in the format of the `usage` field of Chat Completions."""
     model: str
     left_out_tokens: int
@@ -28,16 +28,16 @@ class Bill(NamedTuple):
     is_estimate: bool
 
 
-def bill_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: int) -> Bill:
+def usage_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: int) -> CallUsage:
     """Return the usage that the model server reported for `answer`, or else an estimate. An
     estimate is needed if the caller disconnected early, or if the server reports no usage."""
     if answer.usage and any(read_usage(answer.usage)):
-        return Bill(answer.usage, model, left_out_tokens, False)
+        return CallUsage(answer.usage, model, left_out_tokens, False)
     texts = [answer.text(name) for name in _TEXTS]
     texts += [text for call in answer.calls for text in (call.name, *call.arguments)]
     output_tokens = estimated_tokens(sum(len(text.encode()) for text in texts))
     usage = {"prompt_tokens": window_tokens, "completion_tokens": output_tokens}
-    return Bill(usage, model, left_out_tokens, True)
+    return CallUsage(usage, model, left_out_tokens, True)
 
 
 def estimated_tokens(size_bytes: int) -> int:

@@ -1,8 +1,8 @@
 """Stores the gateway's chats in Context Store, and finds them again for later requests.
 
-    place = await find_place(tenant, request, names)
-    chain, is_new = await writable_chain(tenant, place, attempt)    # Configure it if it is new.
-    opened = await open_window(chain, place, settings)
+    position = await find_position(tenant, request, names)
+    chain, is_new = await writable_chain(tenant, position, attempt)    # Configure it if it is new.
+    opened = await open_window(chain, position, settings)
     ...                                                             # Call the model.
     await commit(chain, opened, output, record)
 
@@ -29,7 +29,8 @@ Terms of this package:
 - A *recorded chat* is a copy of a chat whose app sends the whole history with each request, as in
   Chat Completions. It is written in the background and never affects what the model reads.
 - A *tenant* (`Tenant`) is the access to the store that one API key has.
-- A *place* (`Place`) is where a request continues: a chain, a parent message and the new items.
+- A *position* (`Position`) is where a request continues: a chain, a parent message and the new
+items.
 - A *record* (`Record`) is the message that completes a stored response. It has the response's id
   and fields, and is never sent to a model.
 - A *fingerprint* is a keyed hash of a message and all messages before it. Fingerprints find the

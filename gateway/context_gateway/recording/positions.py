@@ -48,7 +48,7 @@ Digests = Callable[[int], str]
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Position:
     """Where a request continues a stored chat: the chat, the parent message and the new items."""
 
     chain: Chain | None
@@ -89,42 +89,42 @@ class Carried(NamedTuple):
     """Whether the history is known to start at the beginning of the stored chat."""
 
 
-async def find_place(
+async def find_position(
     tenant: Tenant | None, request: Request, names: Json, *, may_assume: bool = False
-) -> Place:
+) -> Position:
     """Find which stored chat a request continues, after which message, and which items are new.
 
     `names` holds the request's `user` and `session`, if any. `may_assume` allows taking the
-    previous response from a cache that may be stale (see `Place.assumed`). Raises `ApiError` if the
-    request refers to missing or inaccessible data, or to another user's chat.
+    previous response from a cache that may be stale (see `Position.assumed`). Raises `ApiError` if
+    the request refers to missing or inaccessible data, or to another user's chat.
     """
     param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
         items = await in_thread_if_large(lambda: envelopes_first(request.items))
-        return Place(None, 0, items, random_text())
+        return Position(None, 0, items, random_text())
     if tenant is None:
         raise needs_store(param)
     if request.names_stored:
-        place = await _named_place(tenant, request, may_assume=may_assume)
+        position = await _named_position(tenant, request, may_assume=may_assume)
     else:
         # The store can erase and recall chats by any metadata field, so only requests with equal
         # metadata may match each other.
         hasher = tenant.hasher.scoped([request.chat_metadata(), names.get("session")])
-        place = await _place_of_history(tenant, request, hasher)
-    user, missing = request.user, place.metadata
-    has_references = any(item["type"] == REFERENCE for item in place.items)
-    if place.chain is not None and (user or request.is_private or has_references):
-        metadata = await place.chain.metadata()
+        position = await _position_of_history(tenant, request, hasher)
+    user, missing = request.user, position.metadata
+    has_references = any(item["type"] == REFERENCE for item in position.items)
+    if position.chain is not None and (user or request.is_private or has_references):
+        metadata = await position.chain.metadata()
         if are_different(user, user_of(metadata)):
             raise other_user("conversation" if request.conversation else param)
         missing = missing | missing_metadata(request, metadata)
         if USER in missing and metadata.get(SHARED) is True:
-            place, missing = await _in_new_chain(place.chain, place), {}
+            position, missing = await _in_new_chain(position.chain, position), {}
         user = user or user_of(metadata)
-    return replace(place, items=await resolved(tenant, place.items, user), metadata=missing)
+    return replace(position, items=await resolved(tenant, position.items, user), metadata=missing)
 
 
-async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) -> Place:
+async def _named_position(tenant: Tenant, request: Request, *, may_assume: bool) -> Position:
     """Find the stored chat and position for a request that refers to stored data by id, such as a
     `conversation` or a `previous_response_id`.
 
@@ -137,13 +137,13 @@ async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) ->
     if may_assume and (group := group_of(previous)):
         chain = Chain(tenant, group.chain)
         if (known := chain.known) is not None and known.response_id == previous:
-            return Place(chain, known.seq, items, digest, assumed=known)
+            return Position(chain, known.seq, items, digest, assumed=known)
     if request.conversation:
         chain = await find_conversation(tenant, request.conversation, "conversation")
         last = stored_response(newest := await chain.newest())
         parent_seq, items = newest["seq"] if newest else 0, _without_repeats(newest, items, digests)
         has_tools = last.record.may_have_tools if last else parent_seq > 0
-        return Place(chain, parent_seq, items, digest, may_have_tools=has_tools)
+        return Position(chain, parent_seq, items, digest, may_have_tools=has_tools)
     if not previous and (anchor := await _find_anchor(tenant, items, digests, request.user)):
         return _after(*anchor, digest)
     if marks := [at for at, item in enumerate(items) if item["type"] == COMPACTION]:
@@ -151,16 +151,16 @@ async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) ->
         previous, items = items[marks[-1]]["encrypted_content"], rules + items[marks[-1] + 1 :]
     if previous:
         return _after(*await _find_previous(tenant, previous), items, digest)
-    return Place(None, 0, items, digest)
+    return Position(None, 0, items, digest)
 
 
-async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) -> Place:
+async def _position_of_history(tenant: Tenant, request: Request, hasher: Hasher) -> Position:
     """Find where a request continues if it contains its whole history: by the ids in the history,
     or else by matching its text."""
     items = request.items
     digests = await _digests(tenant, "", items)
     history = await in_thread_if_large(lambda: History(hasher, envelopes_first(items)))
-    place = Place(None, 0, items, digests(len(items)))
+    position = Position(None, 0, items, digests(len(items)))
     anchor = await _find_anchor(tenant, items, digests, request.user)
     start = len(items) - len(anchor[2]) if anchor else 0
     # A client that drops item ids still sends tool call ids. Answers after the last id may
@@ -168,27 +168,27 @@ async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) ->
     if not anchor or start < max(history.answer_ends, default=0):
         match = await find_match(tenant, "conv_", history, request.user)
         if match and match.earlier_messages > start:
-            return await _after_match(match, place.digest)
+            return await _after_match(match, position.digest)
     if anchor:
         chain, stored, new = anchor
-        place = _after(chain, stored, new, place.digest)
+        position = _after(chain, stored, new, position.digest)
         if not stored.record.fingerprint or new != items[start:]:
-            return place
-        return await _carrying(place, history, stored.record.fingerprint, start, is_whole=False)
-    return await _carrying(place, history, "", 0, is_whole=True)
+            return position
+        return await _carrying(position, history, stored.record.fingerprint, start, is_whole=False)
+    return await _carrying(position, history, "", 0, is_whole=True)
 
 
-def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Place:
+def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Position:
     """Return the position at which a request continues a chat directly after the response `stored`,
     with `items` as its new input."""
     record = stored.record
     needs_fork, has_tools = "conversation" in record.response, record.may_have_tools
-    return Place(
+    return Position(
         chain, stored.seq, items, digest, needs_fork, may_have_tools=has_tools, view=record.view
     )
 
 
-async def _after_match(match: Match, digest: str) -> Place:
+async def _after_match(match: Match, digest: str) -> Position:
     """Return the position after the stored messages that match the start of a request's history."""
     history, origin = match.history, match.alignment.origin
     # Store the new question as this response's input, even if an earlier attempt has stored it.
@@ -197,7 +197,7 @@ async def _after_match(match: Match, digest: str) -> Place:
     if origin:  # Either message may have a newer copy on another branch, so take the lower bound.
         first = next(filter(history.is_compared, range(count)))
         after_seq = min(match.seqs[origin], match.seq_at(first) - 1)
-    place = Place(
+    position = Position(
         match.chain,
         parent_seq,
         [],
@@ -207,27 +207,28 @@ async def _after_match(match: Match, digest: str) -> Place:
         view=View(history.prompt, after_seq, parent_seq),
     )
     before = match.alignment.fingerprints[count - 1]
-    return await _carrying(place, history, before, count, is_whole=not origin)
+    return await _carrying(position, history, before, count, is_whole=not origin)
 
 
 async def _carrying(
-    place: Place, history: History, before: str, start: int, *, is_whole: bool
-) -> Place:
-    """Return a copy of `place` whose new items are those of `history` from index `start` on.
+    position: Position, history: History, before: str, start: int, *, is_whole: bool
+) -> Position:
+    """Return a copy of `position` whose new items are those of `history` from index `start` on.
 
     Each item is tagged with a hash of the chat up to that item, so that later requests can find it.
     `before` is the hash of the chat before index `start`.
     """
     items, last = await in_thread_if_large(lambda: history.with_fingerprints(before, start))
-    return replace(place, items=items, carried=Carried(history, last, is_whole))
+    return replace(position, items=items, carried=Carried(history, last, is_whole))
 
 
-async def _in_new_chain(chain: Chain, place: Place) -> Place:
+async def _in_new_chain(chain: Chain, position: Position) -> Position:
     """Redirect a request from the stored chat `chain` to a new chat. The input of the returned
-    `Place` is the earlier items that the caller may read, followed by the request's new items."""
-    earlier = await chain.history(place.view, place.parent_seq, ALL_ITEMS, is_visible=True)
-    new = map(without_fingerprint, place.items)
-    return Place(None, 0, [*(item for _, item in earlier.items), *new], place.digest)
+    `Position` is the earlier items that the caller may read, followed by the request's new
+    items."""
+    earlier = await chain.history(position.view, position.parent_seq, ALL_ITEMS, is_visible=True)
+    new = map(without_fingerprint, position.items)
+    return Position(None, 0, [*(item for _, item in earlier.items), *new], position.digest)
 
 
 async def _digests(tenant: Tenant, seed: str, items: Sequence[Json]) -> Digests:
@@ -235,12 +236,12 @@ async def _digests(tenant: Tenant, seed: str, items: Sequence[Json]) -> Digests:
     return lambda count: tenant.hasher.short(plain[count])
 
 
-async def with_loaded_tools(request: Request, place: Place) -> Request:
+async def with_loaded_tools(request: Request, position: Position) -> Request:
     """Return the request with its tools extended by those that items of the chat define, such as
     the results of a tool search. Both stored and new items are scanned."""
-    loaded = loaded_tools(place.items)
-    if place.chain is not None and place.may_have_tools:
-        loaded[:0] = await place.chain.loaded_tools(place.view, place.parent_seq)
+    loaded = loaded_tools(position.items)
+    if position.chain is not None and position.may_have_tools:
+        loaded[:0] = await position.chain.loaded_tools(position.view, position.parent_seq)
     return request.with_loaded(loaded) if loaded else request
 
 
@@ -331,14 +332,14 @@ async def _find_anchor(
     Returns the stored chat, that response, and the items after it. Returns None if there is no such
     response, if the items before it were edited, or if it belongs to another user.
     """
-    positions: defaultdict[Group, list[int]] = defaultdict(list)
-    for position, item in enumerate(items):
+    indexes: defaultdict[Group, list[int]] = defaultdict(list)
+    for index, item in enumerate(items):
         if item["type"] == COMPACTION:
-            positions.clear()
+            indexes.clear()
         elif (group := _response_of(item)) is not None:
-            positions[group].append(position)
+            indexes[group].append(index)
     left = ANCHORS_MAX
-    for group, own in reversed(positions.items()):
+    for group, own in reversed(indexes.items()):
         if not group.answers(digests(own[0])):
             continue
         found = await find_response(tenant, group.response_id)

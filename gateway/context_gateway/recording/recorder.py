@@ -31,7 +31,7 @@ from context_gateway.base.metrics import Metrics
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.fingerprints import History
 from context_gateway.protocol.ids import random_text
-from context_gateway.protocol.usage import Bill
+from context_gateway.protocol.usage import CallUsage
 from context_gateway.recording.chain import Chain
 from context_gateway.recording.recognition import Match, continued_chat, find_match, remember_turns
 from context_gateway.recording.tenants import Tenant
@@ -76,7 +76,7 @@ class Chat(NamedTuple):
     messages: Sequence[Json]
     answer: Sequence[Json]
     format: str
-    bill: Bill
+    usage: CallUsage
     names: Json
     """The metadata that identifies the chat, such as the `user` and `session` that the request
     names."""
@@ -108,7 +108,7 @@ class Recorder:
         """Start saving the current request's chat to the store in the background."""
         key_id, size_bytes = tenant.key.id, REQUEST_BYTES + used_bytes()
         if self._held[key_id] and self._held[key_id] + size_bytes > self._bytes_max:
-            self.report(tenant, chat.bill)
+            self.report(tenant, chat.usage)
             return self._fail("too many recordings are waiting for the store")
 
         def forget(task: asyncio.Task[None]) -> None:
@@ -120,7 +120,7 @@ class Recorder:
         task.add_done_callback(forget)
         keep_memory_for(task)
 
-    def report(self, tenant: Tenant, bill: Bill) -> None:
+    def report(self, tenant: Tenant, usage: CallUsage) -> None:
         """Send a model call's token usage to the store in the background. Use this if the usage is
         not saved together with the model's answer."""
         if len(self._reports) >= REPORTS_MAX:
@@ -129,7 +129,7 @@ class Recorder:
                 extra={"event": "usage_not_reported"},
             )
         else:
-            self._reports.add(task := asyncio.create_task(_report(tenant, bill), name="usage"))
+            self._reports.add(task := asyncio.create_task(_report(tenant, usage), name="usage"))
             task.add_done_callback(self._reports.remove)
 
     async def close(self) -> None:
@@ -144,7 +144,7 @@ class Recorder:
         asked = await in_thread_if_large(lambda: History(hasher, chat.messages))
         answered = await in_thread_if_large(lambda: asked.extended(chat.answer))
         if len(answered.answer_ends) < 2:
-            self.report(tenant, chat.bill)
+            self.report(tenant, chat.usage)
             return self._metrics.recordings.labels("skipped").inc()
         # Wait for any running recording of this chat's previous turn, or of a retry with the same
         # answer.
@@ -152,12 +152,12 @@ class Recorder:
         earlier = [self._running[name] for name in (*turns, *pairs) if name in self._running]
         own, ended = (turns[-1], pairs[-1]), asyncio.Event()
         self._running |= dict.fromkeys(own, ended)
-        is_billed = False
+        is_counted = False
         try:
             async with self._writing(tenant.key.id, earlier):
                 match, start = await _find(tenant, asked, user_of(chat.names))
                 answered = answered.since(start) if start else answered
-                chain, is_whole, is_billed = await _store(tenant, chat, match, answered)
+                chain, is_whole, is_counted = await _store(tenant, chat, match, answered)
                 await remember_turns(chain, answered, is_whole=is_whole)
             self._metrics.recordings.labels("ok").inc()
         except (ApiError, ContextStoreError) as error:
@@ -167,8 +167,8 @@ class Recorder:
             for name in own:
                 if self._running.get(name) is ended:
                     del self._running[name]
-        if not is_billed:
-            self.report(tenant, chat.bill)
+        if not is_counted:
+            self.report(tenant, chat.usage)
 
     @asynccontextmanager
     async def _writing(self, key_id: str, earlier: list[asyncio.Event]) -> AsyncIterator[None]:
@@ -190,10 +190,10 @@ class Recorder:
         logger.warning("A chat was not recorded: %s", reason, extra={"event": "recording_failed"})
 
 
-async def _report(tenant: Tenant, bill: Bill) -> None:
+async def _report(tenant: Tenant, usage: CallUsage) -> None:
     await wait_for_turn()
-    model = bill.model[:MODEL_CHARS_MAX]
-    body = {"usage": bill.usage, "model": model, "left_out_tokens": bill.left_out_tokens}
+    model = usage.model[:MODEL_CHARS_MAX]
+    body = {"usage": usage.counts, "model": model, "left_out_tokens": usage.left_out_tokens}
     try:
         await tenant.store.request("POST", "/v1/usage", body, key=random_text(20))
     except ContextStoreError as error:
@@ -243,8 +243,8 @@ async def _store(
         origin, start, parent_seq, before = "", 0, 0, ""
     messages = await in_thread_if_large(lambda: [*_with_ids(answered, before, start)])
     # Do not attach estimated usage, because the store would calibrate its token counts with it.
-    if has_bill := bool(chat.answer) and not chat.bill.is_estimate:
-        messages[-1]["usage"] = {**chat.bill.usage, "model": chat.bill.model}
+    if has_usage := bool(chat.answer) and not chat.usage.is_estimate:
+        messages[-1]["usage"] = {**chat.usage.counts, "model": chat.usage.model}
         # Without a unique id, the store would mistake an equal answer from another call for a
         # repeat.
         messages[-1]["metadata"] = {CALL: random_text()}
@@ -253,7 +253,7 @@ async def _store(
     is_new = False
     for batch in in_batches(messages):
         parent_seq, is_new = await _append(chain, batch, chat, parent_seq)
-    return chain, not origin, has_bill and is_new
+    return chain, not origin, has_usage and is_new
 
 
 async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain:

@@ -14,7 +14,7 @@ from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import CHAIN_CHARS, Group, digest_text, new_chain, random_text
 from context_gateway.protocol.requests import Request
 from context_gateway.recording.chain import Chain, stored_response
-from context_gateway.recording.positions import Place
+from context_gateway.recording.positions import Position
 from context_gateway.recording.tenants import Tenant
 from context_gateway.recording.users import USER
 from contextstore import Conflict
@@ -45,12 +45,12 @@ class Attempt:
         body = tenant.hasher.short(msgspec.json.encode(content, order="sorted"))
         return replace(self, body=body)
 
-    def at(self, tenant: Tenant, request: Request, place: Place) -> "Attempt":
+    def at(self, tenant: Tenant, request: Request, position: Position) -> "Attempt":
         """Return a copy of this attempt whose `body` is the hash of a Responses API request. The
         hash ignores `stream`, so a retry may turn streaming on or off."""
         options = msgspec.structs.replace(request.body, input=None, stream=None)
-        # `place.digest` stands for the input, which avoids encoding it again.
-        return self.asking(tenant, options, place.digest)
+        # `position.digest` stands for the input, which avoids encoding it again.
+        return self.asking(tenant, options, position.digest)
 
     def chain_id(self) -> str:
         """Return the id for a chat that this request creates. With an idempotency key, every repeat
@@ -82,16 +82,18 @@ async def claim_key(tenant: Tenant, chain: Chain | None, attempt: Attempt) -> No
         raise _reused("came with another request") from None
 
 
-async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Json | None:
+async def earlier_response(tenant: Tenant, position: Position, attempt: Attempt) -> Json | None:
     """Return the response stored by an earlier request with the same idempotency key, or None.
     Raises `ApiError` if the key was used with a different body, or if that response was deleted."""
     if not attempt.key:
         return None
-    await claim_key(tenant, place.chain, attempt)
+    await claim_key(tenant, position.chain, attempt)
     chain = (
-        place.chain if place.chain and not place.needs_fork else Chain(tenant, attempt.chain_id())
+        position.chain
+        if position.chain and not position.needs_fork
+        else Chain(tenant, attempt.chain_id())
     )
-    group = Group.of_response(chain.id, place.digest, attempt.nonce())
+    group = Group.of_response(chain.id, position.digest, attempt.nonce())
     message = await chain.message(group.response_id)
     if message is not None and message.get("erased"):
         raise _reused("belongs to a deleted response")
@@ -99,21 +101,21 @@ async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Js
 
 
 async def retried_response(
-    tenant: Tenant, place: Place, attempt: Attempt, user: str | None
+    tenant: Tenant, position: Position, attempt: Attempt, user: str | None
 ) -> Json | None:
     """Return the stored response if this request is an SDK's automatic retry of one that already
     succeeded, and otherwise None. This handles retries that have no idempotency key."""
     # A request with neither a user nor an id is never matched, because two people can ask the same
     # question.
-    if attempt.key or not attempt.is_retry or (place.view and place.carried and not user):
+    if attempt.key or not attempt.is_retry or (position.view and position.carried and not user):
         return None
-    for chain in await _chains_to_search(tenant, place, user):
+    for chain in await _chains_to_search(tenant, position, user):
         # Check only the last message. Any input after a response is from an attempt that failed.
         last = await chain.context.page(limit=1, branch="all", media="reference")
         stored = stored_response(last.messages[-1] if last.messages else None)
         if stored and stored.record.request == attempt.body:
             response = stored.record.response
-            is_after_parent = chain is place.chain and "conversation" not in response
+            is_after_parent = chain is position.chain and "conversation" not in response
             if is_after_parent or time.time() - response["created_at"] < RETRY_S:
                 return await chain.whole(stored)
     return None
@@ -126,10 +128,10 @@ def answered_twice() -> ApiError:
     return ApiError(409, "idempotency_conflict", text)
 
 
-async def _chains_to_search(tenant: Tenant, place: Place, user: str | None) -> list[Chain]:
+async def _chains_to_search(tenant: Tenant, position: Position, user: str | None) -> list[Chain]:
     """Return the stored chats in which an earlier attempt may have saved its response."""
-    if place.chain and not place.needs_fork:
-        return [place.chain]
+    if position.chain and not position.needs_fork:
+        return [position.chain]
     if not user:
         return []
     # The earlier attempt created a new chat with a random id, so try the user's newest chats.

@@ -18,7 +18,7 @@ from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
 from context_gateway.protocol.items import FORMAT
 from context_gateway.recording.chain import Chain, Record
-from context_gateway.recording.positions import Place
+from context_gateway.recording.positions import Position
 from context_gateway.recording.retries import Attempt
 from context_gateway.recording.tenants import Known, Tenant
 from context_gateway.recording.users import USER, are_different, other_user, user_of
@@ -55,29 +55,31 @@ class Opened:
         return replace(self, window=Window({"version": self.window.version}))
 
 
-async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tuple[Chain, bool]:
+async def writable_chain(
+    tenant: Tenant, position: Position, attempt: Attempt
+) -> tuple[Chain, bool]:
     """Return the stored chat to write the response to, and whether that chat is new.
 
     The caller must set up a new chat with `configure`. Raises `ApiError` if the request would
     continue another user's chat.
     """
-    if place.chain is not None and not place.needs_fork:
-        await _add_metadata(place.chain, place.metadata)
-        return place.chain, False
+    if position.chain is not None and not position.needs_fork:
+        await _add_metadata(position.chain, position.metadata)
+        return position.chain, False
     chain = Chain(tenant, attempt.chain_id())
     is_new = not (attempt.key and await chain.exists())
-    if place.chain is not None:
+    if position.chain is not None:
         if is_new:
             # The request continues a response of a conversation, which must not change. So write to
             # a copy of the conversation.
-            fork = {"seq": place.parent_seq, "id": tenant.prefix + chain.id}
-            path, key = f"{place.chain.path}/fork", f"fork-{attempt.nonce()}"
+            fork = {"seq": position.parent_seq, "id": tenant.prefix + chain.id}
+            path, key = f"{position.chain.path}/fork", f"fork-{attempt.nonce()}"
             await tenant.store.request("POST", path, fork, key=key)
         try:
             # Check that the conversation still exists: a concurrent deletion may have missed the
             # fork.
-            await place.chain.get()
-            await _add_metadata(chain, place.metadata)
+            await position.chain.get()
+            await _add_metadata(chain, position.metadata)
         except (ApiError, NotFound):
             await chain.context.delete(purge=True)
             raise
@@ -133,14 +135,16 @@ async def change(chain: Chain, fields: Json) -> Json:
     return await configure(chain, fields, info)
 
 
-async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
+async def open_window(chain: Chain, position: Position, settings: Json) -> Opened:
     """Store a request's new input items in the chat, and get the window to send to the model.
 
     Repeating the call stores nothing twice. `settings` are the window's settings, such as `model`
     and `budget`, as keyword arguments for `AsyncStore.context`.
     """
-    parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
-    group, batches = await _input_batches(chain, place, [settings.get(name) for name in OF_REQUEST])
+    parent_seq, items, assumed = position.parent_seq, position.items, position.assumed
+    group, batches = await _input_batches(
+        chain, position, [settings.get(name) for name in OF_REQUEST]
+    )
     context = chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
         window = None
@@ -149,16 +153,16 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
         if window is not None:
             return Opened(parent_seq, window.body["head_seq"], window, items)
         await _check_parent(chain, assumed)
-        input_seq = await _append_input(chain, place, group, batches)
+        input_seq = await _append_input(chain, position, group, batches)
         return Opened(parent_seq, input_seq, await _read(context, input_seq, None), items)
 
 
-async def store_input(chain: Chain, place: Place) -> Opened:
+async def store_input(chain: Chain, position: Position) -> Opened:
     """Store a request's new items, without reading a window or changing the chat's settings."""
-    group, batches = await _input_batches(chain, place, None)
+    group, batches = await _input_batches(chain, position, None)
     async with chain.turn:
-        input_seq = await _append_input(chain, place, group, batches)
-    return Opened(place.parent_seq, input_seq, None, place.items)
+        input_seq = await _append_input(chain, position, group, batches)
+    return Opened(position.parent_seq, input_seq, None, position.items)
 
 
 async def reread_window(chain: Chain, input_seq: int, settings: Json, budget: int | None) -> Window:
@@ -251,13 +255,13 @@ async def add_items(chain: Chain, items: Sequence[Json], attempt: Attempt) -> li
     raise _busy()
 
 
-async def add_record(chain: Chain, place: Place, response: Json) -> None:
+async def add_record(chain: Chain, position: Position, response: Json) -> None:
     """Store a request's new input items, followed by a `response` that has no model output. This
     serves `POST /v1/responses/compact`, which calls no model."""
-    parent_seq, items = place.parent_seq, place.items
+    parent_seq, items = position.parent_seq, position.items
     group = Group(chain.id, digest_text(response["id"].encode()), INPUT)
     input_seq = await _append(chain, parent_seq, [*_batches(group, items)])
-    record = Record(response, parent_seq, input_seq, {}, len(items), False, view=place.view)
+    record = Record(response, parent_seq, input_seq, {}, len(items), False, view=position.view)
     await chain.context.append(record.as_message(), parent=input_seq)
 
 
@@ -284,7 +288,7 @@ def in_batches(items: Sequence[Json]) -> Iterator[list[Json]]:
 
 
 async def _input_batches(
-    chain: Chain, place: Place, settings: object
+    chain: Chain, position: Position, settings: object
 ) -> tuple[Group, list[list[Json]]]:
     """Assign ids to a request's new items, and split them into batches for appending to the store.
 
@@ -293,25 +297,27 @@ async def _input_batches(
     """
 
     def work() -> tuple[Group, list[list[Json]]]:
-        request = msgspec.json.encode([chain.id, place.parent_seq, place.items, settings])
+        request = msgspec.json.encode([chain.id, position.parent_seq, position.items, settings])
         group = Group(chain.id, chain.tenant.hasher.short(request), INPUT)
-        return group, [*_batches(group, place.items)]
+        return group, [*_batches(group, position.items)]
 
     return await in_thread_if_large(work)
 
 
 async def _append_input(
-    chain: Chain, place: Place, group: Group, batches: Iterable[list[Json]]
+    chain: Chain, position: Position, group: Group, batches: Iterable[list[Json]]
 ) -> int:
     """Append a request's input items, and return the sequence number of the last one."""
     for _ in range(ATTEMPTS):
-        if (input_seq := await _append_unless_erased(chain, place.parent_seq, batches)) is not None:
+        if (
+            input_seq := await _append_unless_erased(chain, position.parent_seq, batches)
+        ) is not None:
             return input_seq
         # The new ids follow from the old ones, so that a retry finds them too.
         group = group._replace(digest=chain.tenant.hasher.short(group.digest.encode()))
-        batches = _batches(group, place.items)
+        batches = _batches(group, position.items)
     unique = group._replace(digest=random_text())
-    return await _append(chain, place.parent_seq, _batches(unique, place.items))
+    return await _append(chain, position.parent_seq, _batches(unique, position.items))
 
 
 async def _append_unless_erased(

@@ -14,7 +14,7 @@ from context_gateway.base.settings import Settings
 from context_gateway.handlers.services import running_services
 from context_gateway.protocol.compression import decompressed
 from context_gateway.protocol.errors import ApiError, needs_store, not_found
-from context_gateway.protocol.other_apis import MESSAGES, PASSED_ROUTES
+from context_gateway.protocol.other_apis import MESSAGES, PASSTHROUGH_ROUTES
 from context_gateway.routes import completions, conversations, passthrough, responses
 from context_gateway.routes.calls import (
     BODY,
@@ -31,7 +31,7 @@ ADMISSION = web.AppKey("admission", Admission)
 
 WITHOUT_STORE = (
     *("/v1/chat/completions", "/v1/responses", "/v1/responses/input_tokens"),
-    *PASSED_ROUTES,
+    *PASSTHROUGH_ROUTES,
 )
 """The API routes that work without a store, in addition to `/v1/models`."""
 MONITORING = ("/health/live", "/health/dependencies", "/metrics")
@@ -148,7 +148,7 @@ async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
         pieces, length = decompressed(pieces, coding), None
     # Without a store, API keys are not verified, so all callers share one memory quota.
     key_id = request[TENANT].key.id if TENANT in request else ""
-    is_decoded = request.path == MESSAGES or request.path not in PASSED_ROUTES
+    is_decoded = request.path == MESSAGES or request.path not in PASSTHROUGH_ROUTES
     admitted = request.app[ADMISSION].admitted(key_id, length, pieces, is_decoded=is_decoded)
     async with admitted as request[BODY]:
         response = await handler(request)

@@ -10,14 +10,14 @@ from context_gateway.base.admission import in_thread_if_large
 from context_gateway.protocol.errors import ApiError, Reply
 from context_gateway.protocol.other_apis import (
     MESSAGES,
-    PASSED_ROUTES,
+    PASSTHROUGH_ROUTES,
     TEXT_ROUTES,
     MessagesRequest,
     UsageScanner,
     model_name,
     surely_read,
 )
-from context_gateway.protocol.usage import Bill, estimated_tokens
+from context_gateway.protocol.usage import CallUsage, estimated_tokens
 from context_gateway.routes.calls import BODY, SERVICES, TENANT, answering, caller_key, relayed
 from context_windows import model_profile
 
@@ -31,10 +31,10 @@ async def pass_through(request: web.Request) -> web.StreamResponse:
         model = await in_thread_if_large(lambda: model_name(request[BODY]))
         if request.path == MESSAGES and request.app[SERVICES].upstream.cuts_silently:
             await _check_length(request, model)
-        return await relayed(request, _billed_replies(request, model))
+        return await relayed(request, _counted_replies(request, model))
 
 
-routes = [web.post(path, pass_through) for path in PASSED_ROUTES]
+routes = [web.post(path, pass_through) for path in PASSTHROUGH_ROUTES]
 
 
 async def _check_length(request: web.Request, model: str) -> None:
@@ -66,7 +66,7 @@ def _without_doubtful_parts(body: bytearray) -> MessagesRequest:
     return asked
 
 
-async def _billed_replies(request: web.Request, model: str) -> AsyncGenerator[Reply, None]:
+async def _counted_replies(request: web.Request, model: str) -> AsyncGenerator[Reply, None]:
     """Yield the model server's response in fragments, and then count its tokens."""
     upstream, body, scanner = request.app[SERVICES].upstream, request[BODY], UsageScanner()
     guess = estimated_tokens(len(body)) if request.path in TEXT_ROUTES else 0
@@ -82,12 +82,12 @@ async def _billed_replies(request: web.Request, model: str) -> AsyncGenerator[Re
         guess = guess if has_begun else 0  # A refused request costs no tokens.
         raise
     finally:
-        if bill := scanner.bill(model, guess):
-            _count(request, bill)
+        if usage := scanner.usage(model, guess):
+            _count(request, usage)
 
 
-def _count(request: web.Request, bill: Bill) -> None:
+def _count(request: web.Request, usage: CallUsage) -> None:
     services = request.app[SERVICES]
-    services.metrics.count_tokens(bill)
+    services.metrics.count_tokens(usage)
     if TENANT in request:
-        services.recorder.report(request[TENANT], bill)
+        services.recorder.report(request[TENANT], usage)

@@ -18,7 +18,7 @@ from context_gateway.protocol.requests import Request, parse_request
 from context_gateway.recording import writes
 from context_gateway.recording.chain import Chain, Stored
 from context_gateway.recording.deletions import delete_response
-from context_gateway.recording.positions import find_place, find_response
+from context_gateway.recording.positions import find_position, find_response
 from context_gateway.recording.retries import earlier_response
 from context_gateway.routes.calls import (
     SERVICES,
@@ -127,22 +127,22 @@ async def compact(request: web.Request) -> web.Response:
         raise unsupported("compacting a conversation", "Its window always fits.", "conversation")
     if not asked.is_stored:
         raise unsupported("compacting without storing", "Each window fits anyway.", "store")
-    place = await find_place(tenant, asked, _names(request, asked))
-    attempt = attempt_of(request).at(tenant, asked, place)
+    position = await find_position(tenant, asked, _names(request, asked))
+    attempt = attempt_of(request).at(tenant, asked, position)
     attempt = attempt.asking(tenant, COMPACTION, attempt.body)
-    if earlier := await earlier_response(tenant, place, attempt):
+    if earlier := await earlier_response(tenant, position, attempt):
         return _compacted(earlier)
-    chain, is_new = await writes.writable_chain(tenant, place, attempt)
+    chain, is_new = await writes.writable_chain(tenant, position, attempt)
     if is_new:
         policy = request.app[SERVICES].settings.policy_field()
         await writes.configure(chain, {"default_metadata": asked.chat_metadata(), **policy})
-    group = Group.of_response(chain.id, place.digest, attempt.nonce())
+    group = Group.of_response(chain.id, position.digest, attempt.nonce())
     response = {
         "id": group.response_id,
         "object": "response.compaction",
         "created_at": int(time.time()),
     }
-    await writes.add_record(chain, place, response)
+    await writes.add_record(chain, position, response)
     return _compacted(response)
 
 
