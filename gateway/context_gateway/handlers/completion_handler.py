@@ -22,6 +22,7 @@ from context_gateway.handlers.services import Services
 from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names, max_tokens_of
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
+from context_gateway.protocol.event_streams import LineBuffer, event_data
 from context_gateway.protocol.outputs import ENDINGS, ending_marks
 from context_gateway.protocol.usage import UsageFilter, estimated_tokens, usage_for
 from context_gateway.recording.recorder import Chat
@@ -183,7 +184,7 @@ class _Reader:
 
     def __init__(self) -> None:
         self._answer = Answer()
-        self._rest = bytearray()
+        self._buffer = LineBuffer()
         self._is_stream: bool | None = None
         self._has_room = True
 
@@ -192,23 +193,22 @@ class _Reader:
             if self._has_room:
                 self._read(data)
         except ApiError:
-            self._answer.finish_reason, self._rest, self._has_room = None, bytearray(), False
+            self._answer.finish_reason, self._buffer, self._has_room = None, LineBuffer(), False
 
     def _read(self, data: bytes) -> None:
-        self._rest += data
-        if self._is_stream is None and (text := self._rest.lstrip()):
+        if self._is_stream is None and (text := data.lstrip()):
             self._is_stream = not text.startswith(b"{")
-        if self._is_stream and b"\n" in data:
-            *lines, self._rest = self._rest.split(b"\n")
-            for line in lines:
-                if line.startswith(b"data:"):
-                    hold_chunk(line[5:])
-                    self._answer.feed(_decoded(line[5:]))
-        else:
-            hold(ANSWER_COPIES * len(data))
+        if not self._is_stream:
+            self._buffer.rest += data
+        elif lines := self._buffer.feed(data):
+            for text in filter(None, map(event_data, lines)):
+                hold_chunk(text)
+                self._answer.feed(_decoded(text))
+            return
+        hold(ANSWER_COPIES * len(data))
 
     def finish(self) -> Answer:
-        match whole := _decoded(self._rest.removeprefix(b"data:")):
+        match whole := _decoded(self._buffer.rest.removeprefix(b"data:")):
             case {"choices": [{"message": dict(message)} as choice, *_]}:
                 calls = message.get("tool_calls")
                 calls = calls if isinstance(calls, list) else []

@@ -6,6 +6,7 @@ import msgspec
 
 from context_gateway.protocol.answers import Answer, first_choice
 from context_gateway.protocol.errors import Json
+from context_gateway.protocol.event_streams import LineBuffer, event_data
 from context_windows import read_usage
 
 BYTES_PER_TOKEN = 4
@@ -54,32 +55,31 @@ class UsageFilter:
     """
 
     def __init__(self) -> None:
-        self._unfinished = b""
+        self._buffer = LineBuffer()
         self._follows_usage = False
 
     def feed(self, data: bytes) -> bytes:
         """Filter the next bytes of the stream, and return the bytes to send to the app. An
         incomplete line is buffered until its end arrives."""
-        *lines, self._unfinished = (self._unfinished + data).split(b"\n")
-        kept = b"".join([self._filtered(line + b"\n") for line in lines])
-        return kept + self.finish() if len(self._unfinished) > LINE_BYTES_MAX else kept
+        kept = b"".join([self._filtered(line + b"\n") for line in self._buffer.feed(data)])
+        return kept + self.finish() if len(self._buffer.rest) > LINE_BYTES_MAX else kept
 
     def finish(self) -> bytes:
         """Flush the buffered incomplete line, and return the bytes to send to the app."""
-        rest, self._unfinished = self._unfinished, b""
+        rest, self._buffer = bytes(self._buffer.rest), LineBuffer()
         return self._filtered(rest)
 
     def _filtered(self, line: bytes) -> bytes:
         follows_usage, self._follows_usage = self._follows_usage, False
         if follows_usage and line.isspace():  # This empty line ends the removed usage event.
             return b""
-        if not (line.startswith(b"data:") and b'"usage"' in line):
+        if b'"usage"' not in event_data(line):
             return line
         # These patterns cannot match inside a JSON string, where the quotes would be escaped.
         for null in (b',"usage":null', b', "usage": null'):
             if null in line:
                 return line.replace(null, b"")
-        self._follows_usage = _has_only_usage(line[5:])
+        self._follows_usage = _has_only_usage(event_data(line))
         return b"" if self._follows_usage else line
 
 

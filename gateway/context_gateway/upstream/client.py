@@ -29,6 +29,7 @@ from context_gateway.protocol.errors import (
     Reply,
     upstream_failed,
 )
+from context_gateway.protocol.event_streams import LineBuffer, event_data
 from context_gateway.protocol.refusals import (
     as_overflow,
     context_full_at,
@@ -369,19 +370,17 @@ class Upstream:
     async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Json]]:
         if response.content_type != "text/event-stream":
             raise upstream_failed("The model's server sent no stream. Check the URL of --upstream.")
-        rest = bytearray()
+        buffer = LineBuffer()
         async for data in self._pieces(response):
             if response.content.total_bytes > ANSWER_BYTES_MAX:
                 raise upstream_failed("The model's answer does not end. Set max_output_tokens.")
-            rest += data
-            if b"\n" not in data:
+            if not (lines := buffer.feed(data)):
                 hold(ANSWER_COPIES * len(data))
                 continue
-            *lines, rest = rest.split(b"\n")
-            texts = [bytes(line[5:].strip()) for line in lines if line.startswith(b"data:")]
+            texts = [*filter(None, map(event_data, lines))]
             for text in texts:
                 hold_chunk(text)
-            chunks = [_decode_chunk(text) for text in texts if text not in (b"", b"[DONE]")]
+            chunks = [_decode_chunk(text) for text in texts if text != b"[DONE]"]
             for chunk in chunks:
                 if chunk.get("error"):
                     raise self._error(502, {"error": chunk["error"]})
