@@ -23,14 +23,14 @@ bench-versions: setup ## Compare the speed of this checkout with another commit 
 bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take under equal CPU quotas, and plot it (needs root; DATA=FILE for your conversations; 7 min, 2 min with ARGS=--quick)
 	$(BIN)/python bench/cluster/scaling.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-library: setup ## Compare the CPU time of `fit` with LangChain's trimmer (1 min), or its windows with a node's (ARGS=equality); DATA=FILE for your conversations
-	PYTHONPATH=tests:bench/peers $(BIN)/python bench/windows/$(call part,library,equality)
+bench-library: setup ## Compare the CPU time of `fit` with LangChain's trimmer (1 min); DATA=FILE for your conversations
+	PYTHONPATH=tests:bench/peers $(BIN)/python bench/windows/$(call part,library,)
 
 bench-frameworks: setup ## Run each recipe of the manual through a long coding run, and compare its bill with that of `fit` (4 min; ARGS="langchain library/loop/claude" for some; ARGS=lookups for a real model with the history tools)
 	PYTHONPATH=tests $(WITH) node $(BIN)/python -m support.ways_in $(ARGS)
 
-bench-tokens: setup ## Compare token counts with the original tokenizers (1 min) or with Claude's bills (ARGS=sessions), or time the node's counters on hostile text (ARGS=tables)
-	$(BIN)/python bench/tokens/$(call part,comparison,sessions tables)
+bench-tokens: setup ## Compare token counts with the original tokenizers (1 min) or with Claude's bills (ARGS=sessions)
+	$(BIN)/python bench/tokens/$(call part,comparison,sessions)
 
 bench-agents: setup ## Replay coding runs under the default policy (2 min) or tool calls (ARGS=identifiers), or time a step (ARGS=cpu); --help names the DATA
 	$(BIN)/python bench/windows/$(call part,coding_runs,identifiers cpu)
@@ -41,8 +41,8 @@ bench-logs: setup ## Replay all long logs of real coding agents in a clone of en
 bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, recall across chats, profiles or search (ARGS=notes, across, profiles or queries); --help names the DATA
 	$(BIN)/python bench/recall/$(call part,recall,notes across profiles queries)
 
-bench-gateway: setup ## Compare the CPU time and the first token of a response with agentic-api and OGX (4 min), or that of many long chats, also in the library, with another commit (ARGS="history --ref COMMIT"; 4 min; DATA=FILE), or fill the context of a real llama-server (ARGS=limits, 2 min), or run real apps through the gateway (ARGS=apps, 10 min; ARGS="apps pi aider"), or count the prompt tokens that Ollama computes with and without it (ARGS=ollama; 1 min)
-	$(BIN)/python bench/peers/$(if $(filter apps,$(firstword $(ARGS))),apps/run_apps.py $(wordlist 2,$(words $(ARGS)),$(ARGS)),gateways/$(call part,compare_gateways,history limits ollama))
+bench-gateway: setup ## Compare the CPU time of many long chats, also in the library, with another commit (ARGS="history --ref COMMIT"; 4 min; DATA=FILE), or fill the context of a real llama-server (ARGS=limits, 2 min), or run real apps through the gateway (ARGS=apps, 10 min; ARGS="apps pi aider"), or count the prompt tokens that Ollama computes with and without it (ARGS=ollama; 1 min)
+	$(BIN)/python bench/peers/$(if $(filter apps,$(firstword $(ARGS))),apps/run_apps.py $(wordlist 2,$(words $(ARGS)),$(ARGS)),gateways/$(call part,history,history limits ollama))
 
 bench-acceptance: setup ## Give the windows of many conversations to the SDKs of all providers (2 min; all with ARGS="--full": 30 min)
 	PYTHONPATH=tests $(BIN)/python -m formats.replays $(if $(DATA),--data "$(DATA)") $(ARGS)
