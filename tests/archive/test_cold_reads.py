@@ -289,7 +289,7 @@ def test_archived_messages_are_cached_until_a_purge(dsn: str, tmp_path: Path) ->
             ]
             assert node.cold.reads == reads
             await node.service.writes.purge_context("talk")
-            assert node.cold._cache.bytes == 0
+            assert node.cold._cache.currsize == 0
             await filled(node)
             assert (await node.service.reads.page("talk", 1, 20, False)).messages != first.messages
 

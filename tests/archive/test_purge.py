@@ -71,7 +71,7 @@ def test_a_purge_leaves_no_byte_of_the_context(
             registry.register(Metrics(lambda: node_metrics(node.life.node)))
             registry.register(Metrics(lambda: archive_metrics(node.archiver, node.cold)))
             assert SECRET not in generate_latest(registry).decode()
-            assert node.cold._cache.bytes == 0
+            assert node.cold._cache.currsize == 0
             assert (await node.service.reads.page("other", 1, 10, False)).messages
         assert SECRET not in caplog.text
 

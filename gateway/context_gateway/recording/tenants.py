@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 
 import aiohttp
 import msgspec
+from cachetools import LRUCache
 
 from context_gateway.base.admission import hold, in_thread_if_large, weigh
 from context_gateway.protocol.errors import ApiError
@@ -160,7 +161,7 @@ class Tenants:
         )
         self._windows = WindowCache(window_cache_bytes)
         self._shared = Shared()
-        self._verified: dict[str, _Verified] = {}
+        self._verified = LRUCache[str, _Verified](TENANTS_MAX)
 
     async def check(self, api_key: str, *, needs_store: bool = True) -> Tenant:
         """Verify an API key with the store, and return the key's store client and permissions.
@@ -193,8 +194,6 @@ class Tenants:
             store = self._client(api_key, key.prefix, RETRY_S)
             tenant = Tenant(store, key, self._hasher.scoped(key.prefix), self._shared)
         self._verified[api_key] = _Verified(tenant, checker, self._clock())
-        if len(self._verified) > TENANTS_MAX:
-            del self._verified[next(iter(self._verified))]
         return tenant
 
     async def close(self) -> None:

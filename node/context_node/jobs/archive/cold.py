@@ -7,8 +7,12 @@ A missing message is an error, never a shorter history.
 
 import asyncio
 import logging
-from collections import OrderedDict
 from collections.abc import Callable
+from itertools import takewhile
+from operator import attrgetter
+from typing import NamedTuple
+
+from cachetools import LRUCache
 
 from context_node.jobs.archive.errors import ArchiveError
 from context_node.jobs.archive.postgres import Postgres
@@ -32,7 +36,8 @@ for a timeout."""
 
 
 class ColdReads:
-    """Implements `service.history.Cold`. `cluster_id` is called at each connection."""
+    """Reads the messages that only the archive still has. `cluster_id` is called at each
+    connection, to check that the archive is this cluster's."""
 
     def __init__(
         self, archive: Postgres, cluster_id: Callable[[], str], *, cache_bytes: int = CACHE_BYTES
@@ -42,7 +47,7 @@ class ColdReads:
         self.cached_messages = 0
         self.failures: dict[str, int] = {}
         self._archive, self._cluster_id = archive, cluster_id
-        self._cache = Cache(cache_bytes)
+        self._cache = LRUCache[str, _Cached](cache_bytes, getsizeof=attrgetter("size_bytes"))
         self._loop = asyncio.get_running_loop()
         self._opening = asyncio.Lock()
         self._waiting = 0
@@ -56,8 +61,9 @@ class ColdReads:
     ) -> list[StoredMessage]:
         """Read messages [first, last] in the given direction; at least one, fewer if they are
         large. Raises `ArchiveUnavailable`."""
-        kept = self._cache.get(context_id, incarnation, first, last, descending=descending)
-        if kept:
+        wanted = range(last, first - 1, -1) if descending else range(first, last + 1)
+        by_seq = self._cached(context_id, incarnation).by_seq
+        if kept := [by_seq[seq] for seq in takewhile(by_seq.__contains__, wanted)]:
             self.cached_messages += len(kept)
             return kept
         purges = self._purges
@@ -76,9 +82,21 @@ class ColdReads:
             ) from error
         self.reads += 1
         self.messages += len(found)
-        if self._purges == purges:
-            self._cache.put(context_id, incarnation, found)
+        if self._purges == purges:  # Otherwise these messages may just have been erased.
+            self._remember(context_id, incarnation, found)
         return found
+
+    def _cached(self, context_id: str, incarnation: int) -> "_Cached":
+        held = self._cache.get(context_id)
+        return held if held and held.incarnation == incarnation else _Cached(incarnation, {}, 0)
+
+    def _remember(self, context_id: str, incarnation: int, messages: list[StoredMessage]) -> None:
+        _, by_seq, size_bytes = self._cached(context_id, incarnation)
+        size_bytes += sum(len(one.body) for one in messages if one.seq not in by_seq)
+        by_seq.update((one.seq, one) for one in messages)
+        self._cache.pop(context_id, None)
+        if size_bytes <= self._cache.maxsize:
+            self._cache[context_id] = _Cached(incarnation, by_seq, size_bytes)
 
     async def _ask(
         self, context_id: str, incarnation: int, first: int, last: int, descending: bool
@@ -139,9 +157,9 @@ class ColdReads:
                 self._is_open = True
 
     def forget(self, context_id: str) -> None:
-        """Forget a purged context, also what reads in progress return."""
+        """Remove a context from the cache, and keep running reads from adding it again."""
         self._purges += 1
-        self._cache.forget(context_id)
+        self._cache.pop(context_id, None)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -168,47 +186,9 @@ def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | Non
     return None
 
 
-class Cache:
-    """Messages by context, up to `bytes_max` bytes of bodies. The context that was read longest ago
-    is dropped first, as a whole."""
+class _Cached(NamedTuple):
+    """The cached messages of one context. `incarnation` tells it from a purged one with its id."""
 
-    def __init__(self, bytes_max: int) -> None:
-        self.bytes = 0
-        self._bytes_max = bytes_max
-        self._held: OrderedDict[str, tuple[int, dict[int, StoredMessage]]] = OrderedDict()
-
-    def get(
-        self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool
-    ) -> list[StoredMessage]:
-        """The cached messages of [first, last] from the start in the given direction to the first
-        gap."""
-        held = self._held.get(context_id)
-        if held is None or held[0] != incarnation:
-            return []
-        self._held.move_to_end(context_id)
-        found: list[StoredMessage] = []
-        for seq in range(last, first - 1, -1) if descending else range(first, last + 1):
-            one = held[1].get(seq)
-            if one is None:
-                break
-            found.append(one)
-        return found
-
-    def put(self, context_id: str, incarnation: int, messages: list[StoredMessage]) -> None:
-        """Keep messages of one context. Another incarnation replaces them."""
-        held = self._held.get(context_id)
-        if held is None or held[0] != incarnation:
-            self.forget(context_id)
-            held = self._held[context_id] = (incarnation, {})
-        self._held.move_to_end(context_id)
-        for one in messages:
-            if one.seq not in held[1]:
-                held[1][one.seq] = one
-                self.bytes += len(one.body)
-        while self.bytes > self._bytes_max and self._held:
-            self.forget(next(iter(self._held)))
-
-    def forget(self, context_id: str) -> None:
-        """Drop the messages of a context."""
-        _, gone = self._held.pop(context_id, (0, {}))
-        self.bytes -= sum(len(one.body) for one in gone.values())
+    incarnation: int
+    by_seq: dict[int, StoredMessage]
+    size_bytes: int

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 import numpy as np
+from cachetools import FIFOCache
 from numpy.typing import NDArray
 
 from context_node.base.config.settings import EmbeddingOptions
@@ -97,7 +98,7 @@ class Model:
         self._provider = LocalModel(name) if options.url is None else Endpoint(options.url, options)
         self._timeout_s = options.timeout_s
         self._loop = asyncio.get_running_loop()
-        self._queries: dict[bytes, bytes] = {}
+        self._queries = FIFOCache[bytes, bytes](QUERIES_MAX)
         """Vectors by the digest of their text, the oldest first."""
         self._waiting = self._misses = 0
         self._paused_until_s = 0.0
@@ -169,8 +170,6 @@ class Model:
         if vector is None or fingerprint != self.fingerprint:
             return None
         self._queries[digest] = vector
-        if len(self._queries) > QUERIES_MAX:
-            del self._queries[next(iter(self._queries))]
         return vector
 
     async def _shortened(self, text: str) -> bytes | None:
