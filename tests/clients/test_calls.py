@@ -476,6 +476,13 @@ def test_the_synchronous_client_is_made_from_the_asynchronous_one() -> None:
     assert TARGET.read_text("utf-8") == sync_client(), "run tools/make_sync_client.py"
 
 
+def test_the_clients_have_the_librarys_definitions_of_the_history_tools() -> None:
+    from make_tool_definitions import generated_files
+
+    for path, content in generated_files().items():
+        assert path.read_text("utf-8") == content, "run make generate"
+
+
 def test_the_client_imports_only_what_it_installs() -> None:
     """It works without the server's packages, and without any SDK."""
     package = ROOT / "clients/python/contextstore"

@@ -1,8 +1,6 @@
 """The tools with which a model searches and reads the messages that its window leaves out.
 
-The definitions and the shape of the results are those of the store's tools in
-`contextstore.history_tools`. The client and the library do not depend on each other, so each has a
-copy, and tests/clients/test_history_tools.py compares them.
+The results have the same shape as those of the store's tools in `contextstore.history_tools`.
 """
 
 import copy
@@ -13,6 +11,7 @@ from typing import Any, NamedTuple
 
 from context_windows.api.sdk_objects import GivenMessage, given_messages, list_elements
 from context_windows.api.text_search import best_snippets
+from context_windows.api.tool_definitions import HISTORY_TOOLS
 from context_windows.errors import InvalidInputError
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.writing.preamble import write_tools
@@ -30,39 +29,6 @@ RESULTS, RESULTS_MAX = 5, 10
 READ_CHARS = 4_000
 LEAD_CHARS = 200
 """The number of characters that a read shows before the text that it was asked to find."""
-
-_FUNCTIONS: list[dict[str, Any]] = [
-    {
-        "name": SEARCH,
-        "description": "Search all earlier messages and tool results of this conversation, also"
-        " those that you no longer see, and the user's other conversations if you may. Returns"
-        " the seq and a snippet of the best matches. Search before you say that you do not know"
-        " something.",
-        "parameters": {
-            "type": "object",
-            "properties": {
-                "query": {"type": "string", "description": "Words that the message probably has."},
-                "limit": {"type": "integer", "description": "1 to 10 results; by default 5."},
-            },
-            "required": ["query"],
-        },
-    },
-    {
-        "name": READ,
-        "description": "Read an earlier message or tool result of this conversation as it was"
-        " written. A long one comes in parts.",
-        "parameters": {
-            "type": "object",
-            "properties": {
-                "seq": {"type": "integer", "description": "Its number, as in #12 or seq 12."},
-                "offset": {"type": "integer", "description": "Characters to skip; by default 0."},
-                "find": {"type": "string", "description": "Begin near this exact text."},
-                "conversation": {"type": "string", "description": "Its id, if it is another one."},
-            },
-            "required": ["seq"],
-        },
-    },
-]
 
 _OWN_RESULT = re.compile(r'(\[?\{"(text|value|output|result|content)":")?\[history: ')
 """Matches the beginning of a result of these tools, which an SDK may have wrapped in an object."""
@@ -104,7 +70,7 @@ class HistoryTools:
             raise InvalidInputError(
                 f"There is no list of tools for {format!r}; use 'openai'.", field="format"
             )
-        tools = [{"type": "function", "function": each} for each in copy.deepcopy(_FUNCTIONS)]
+        tools = [{"type": "function", "function": each} for each in copy.deepcopy(HISTORY_TOOLS)]
         fields = write_tools(tools, format, set(), Omissions())
         return list(fields.get("toolConfig", fields)["tools"])
 
