@@ -1,9 +1,9 @@
-"""Keeps the Kubernetes objects of one cluster as they should be.
+"""Creates, updates and deletes the Kubernetes objects of one cluster.
 
-The last applied objects are only a cache. An equal object is not sent again within `APPLY_AGAIN_S`,
-but the next reconcile creates a deleted Service again, because clients and nodes connect through
-it. A refused object delays no other. Objects of other owners are never changed or deleted, even if
-they have the needed name.
+An unchanged object is not sent again within `APPLY_AGAIN_S`. A deleted Service, however, is
+recreated by the next reconcile, because clients and nodes connect through it. If Kubernetes rejects
+one object, the others are still applied. Objects of other owners are never changed or deleted, even
+if they have a name that the cluster needs.
 """
 
 import json
@@ -33,11 +33,12 @@ APPLY_AGAIN_S = 60.0
 """Time after which an object is applied again, in case someone has changed it."""
 
 MONITORS = ("PodMonitor", "PrometheusRule")
-"""Kinds of the Prometheus operator. Clusters work without them if they are not installed."""
+"""The resource kinds of the Prometheus operator. Clusters also work if their CRDs are not
+installed."""
 
 
 class Applies(Protocol):
-    """`Applier.apply`."""
+    """A function that applies a Kubernetes object, such as `Applier.apply`."""
 
     async def __call__(self, body: Object) -> None: ...
 
@@ -47,8 +48,11 @@ class Foreign(Exception):
 
 
 class Applier:
-    """Applies the objects of one cluster. `clock` is monotonic; `operator_namespace` is None for an
-    operator outside Kubernetes; `assigns_user` as in `statefulset.Chosen`."""
+    """Applies the Kubernetes objects of one cluster.
+
+    `clock` is monotonic. `operator_namespace` is None if the operator runs outside Kubernetes.
+    `assigns_user` is true if the platform chooses the pods' user, as OpenShift does.
+    """
 
     def __init__(
         self,
@@ -64,17 +68,17 @@ class Applier:
         self._operator_namespace, self._assigns_user = operator_namespace, assigns_user
         self._applied: dict[tuple[str, str], tuple[str, float]] = {}
         self.missing_kinds: set[str] = set()
-        """The `MONITORS` that the spec has asked for, although Kubernetes lacked their CRD."""
+        """The monitoring kinds that the spec asks for, but whose CRDs are not installed."""
 
     async def budget(self, cluster: Cluster, observed: Observed) -> list[str]:
-        """Apply the disruption budget. This comes first and does not depend on anything else,
-        because it protects the majority."""
+        """Apply the PodDisruptionBudget, and return error messages. The budget protects the shards'
+        quorum, so it is applied first and regardless of other failures."""
         wished = cluster.spec.pod_disruption_budget.enabled
         return await self._each([(wished, access.disruption_budget(cluster, may_lose(observed)))])
 
     async def pull_secrets(self, cluster: Cluster, secrets: tuple[str, ...]) -> list[str]:
-        """Copy these Secrets of the operator's namespace. Returns problems as sentences. Raises
-        `KubeError`."""
+        """Copy image pull secrets from the operator's namespace to the cluster's. Returns error
+        messages. Raises `KubeError`."""
         problems = []
         for name in secrets:
             assert self._operator_namespace is not None
@@ -91,10 +95,10 @@ class Applier:
     async def everything(
         self, cluster: Cluster, observed: Observed, stateful_set: Object | None, image: str
     ) -> list[str]:
-        """Apply all objects except the budget and those of `credentials.py`. An existing
-        StatefulSet keeps its number of pods; a missing one is not created here.
+        """Apply all of the cluster's objects except the disruption budget and the credentials. An
+        existing StatefulSet keeps its number of pods, and a missing one is not created here.
 
-        Returns problems as sentences. Raises `KubeError` if the API server does not respond.
+        Returns error messages. Raises `KubeError` if the API server does not respond.
         """
         spec = cluster.spec
         has_tls = any(pod.is_tls for pod in observed.pods)
@@ -208,11 +212,13 @@ class Applier:
                 for one in found["spec"]["volumeClaimTemplates"]
             ]
             if has_outdated_template(found, cluster.spec.storage):
+                # This StatefulSet is about to be replaced, and must not take the claims with it.
                 body["spec"][statefulset.RETENTION]["whenDeleted"] = "Retain"
         return body
 
     async def update_files(self, pods: list[Object], files: str) -> None:
-        """Make kubelet update the mounted credentials of pods that have others."""
+        """Make kubelet refresh the pods' mounted credentials at once, by annotating each pod with
+        `files`, the hash of the credentials."""
         body = {"metadata": {"annotations": {names.FILES: files}}}
         for pod in pods:
             meta = pod["metadata"]
@@ -243,6 +249,7 @@ class Applier:
 
     async def _remove(self, body: Object) -> None:
         key = body["kind"], body["metadata"]["name"]
+        # "-" marks an object that was already removed, which saves a read in every reconcile.
         if self._applied.get(key, ("", 0.0))[0] == "-":
             return
         found = await self._kube.get(*self._at(body))
@@ -260,7 +267,7 @@ class Applier:
 
 @contextmanager
 def suppress_missing() -> Iterator[None]:
-    """Ignore that an object was deleted a moment ago."""
+    """Ignore a 404 from Kubernetes, such as for an object that has just been deleted."""
     try:
         yield
     except KubeError as problem:
@@ -269,9 +276,9 @@ def suppress_missing() -> Iterator[None]:
 
 
 async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool) -> None:
-    """Set or remove the owner reference of an object that is not applied in each reconcile.
-    `retentionPolicy` may have changed, or a restore has dropped the reference. An object of another
-    owner stays as it is. Raises `KubeError`."""
+    """Add or remove the cluster's owner reference on an existing object. This is needed after
+    `retentionPolicy` changes, or after a restore has dropped the reference. Objects of other owners
+    are left alone. Raises `KubeError`."""
     wanted, held = (
         names.owners(cluster, is_owned=is_owned),
         found["metadata"].get("ownerReferences"),
@@ -285,7 +292,8 @@ async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_ow
 
 
 def _claim_spec(spec: Object) -> Object:
-    """The fields of a claim that we set, without those that the API server added."""
+    """Return the fields of a volume claim's spec that the operator sets, without the API server's
+    defaults."""
     return {
         name: spec[name]
         for name in ("accessModes", "resources", "storageClassName")

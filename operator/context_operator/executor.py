@@ -27,17 +27,17 @@ FENCED = (
     steps.RequestReplace,
     steps.TransferLeaders,
 )
-"""Steps that may change only Kubernetes objects, so that no node would refuse them from a replaced
-operator."""
+"""The steps that need an explicit check that no newer operator has taken over. They may touch only
+Kubernetes, which unlike the nodes does not reject an outdated operator."""
 
 HAND_OVER_S = 20.0
-"""Time for the leaders to leave a pod. After it the pod is deleted, and hands over the remaining
-ones when it stops."""
+"""How long the operator tries to move shard leaders off a pod before deleting it anyway. The node
+hands over any remaining leadership as it stops."""
 
 
 class Executor:
-    """Takes the steps for one cluster. `clock` is monotonic; `now` gives the time as RFC 3339.
-    `crash` is called after each step, where tests end the process."""
+    """Carries out the planned steps for one cluster. `clock` is monotonic, and `now` returns RFC
+    3339. `crash` is a hook with which tests end the process after a step."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Executor:
         self._kube, self._applier = kube, applier
         self._clock, self._now, self._crash = clock, now, crash
         self._hands_over: tuple[str, float] | None = None
-        """The uid of the pod whose leaders are moved away, and the start time."""
+        """The uid of the pod whose shard leaders are being moved away, and when that began."""
 
     async def take(
         self,
@@ -60,8 +60,8 @@ class Executor:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Take the step of a reconcile. Returns the reconcile with the moves that are left. Raises
-        `AdminError`, `KubeError`, `Foreign`."""
+        """Carry out the step in `outcome.decision`. Returns `outcome`, updated with the progress of
+        any replica moves. Raises `AdminError`, `KubeError`, `Foreign`."""
         meta, step = cluster.metadata, outcome.decision.step
         if not isinstance(step, steps.TransferLeaders):
             self._hands_over = None
@@ -114,7 +114,8 @@ class Executor:
         )
         if moved is None:
             return outcome
-        # The removal of a surplus replica is no move, but the cluster is not balanced before it.
+        # Removing a surplus replica does not count as a move, but the cluster is not balanced until
+        # that is done.
         changes = sum(not isinstance(one, TransferLeader) for one in moved.steps)
         return replace(
             outcome,
@@ -170,11 +171,12 @@ class Executor:
                 raise result
 
     async def _give_up_volume(self, cluster: Cluster, ordinal: int, *, is_forced: bool) -> None:
-        """Delete the volume and the pod. The annotation first records the uid of the claim: after
-        an interruption, a new claim of the same name must not be deleted.
+        """Take the next step in deleting a pod and its volume. The claim's uid is first recorded in
+        an annotation, so that a restarted operator does not delete the new claim of the same name.
 
-        Force is safe: if the old pod still runs, it has another volume and another number than the
-        new one, and the cluster removes that number."""
+        A forced deletion is safe. If the old pod still runs, its volume and node number differ from
+        the new pod's, and the cluster removes the old node.
+        """
         kube, meta = self._kube, cluster.metadata
         name = names.claim(meta.name, ordinal)
         claim = await kube.get("PersistentVolumeClaim", meta.namespace, name)
@@ -183,6 +185,7 @@ class Executor:
         if not meant:
             await self._annotate(cluster, f"{ordinal}/{uid}")
         elif meant != uid:
+            # The recorded claim is gone, so the request has been fulfilled.
             await self._annotate(cluster, None)
         else:
             await kube.delete(

@@ -19,7 +19,7 @@ class _Report(msgspec.Struct):
 
 
 async def gateway_pods(kube: KubeClient, cluster: Cluster) -> list[Object]:
-    """Those that are not stopping. Raises `KubeError`."""
+    """List the cluster's gateway pods that are not terminating. Raises `KubeError`."""
     if cluster.spec.gateway is None:
         return []
     meta = cluster.metadata
@@ -28,12 +28,13 @@ async def gateway_pods(kube: KubeClient, cluster: Cluster) -> list[Object]:
 
 
 async def gateway_state(kube: KubeClient, cluster: Cluster) -> GatewayState:
-    """Raises `KubeError`."""
+    """Read the gateway's Deployment, and ask its pods whether they reach the store and the model.
+    Raises `KubeError`."""
     at = "Deployment", cluster.metadata.namespace, names.gateway(cluster.metadata.name)
     if cluster.spec.gateway is None or (found := await kube.get(*at)) is None:
         return GatewayState()
     pods = await gateway_pods(kube, cluster)
-    # As kubelet's probes, it checks no certificate. It sends no secret either.
+    # Like kubelet's probes, this request verifies no certificate. It carries no secret.
     connector, timeout = aiohttp.TCPConnector(ssl=False), aiohttp.ClientTimeout(total=TIMEOUT_S)
     async with aiohttp.ClientSession(connector=connector, timeout=timeout) as http:
         asked = await asyncio.gather(*[_ask(http, pod) for pod in pods[:PODS_MAX]])

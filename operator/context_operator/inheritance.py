@@ -14,7 +14,8 @@ from context_operator.resources.spec import Cluster, Object
 
 
 class Inheritance:
-    """Keeps the metadata of one cluster's objects. `clock` is monotonic."""
+    """Keeps the labels and annotations of a cluster's objects in line with
+    `spec.inheritedMetadata`. `clock` is monotonic."""
 
     def __init__(self, kube: KubeClient, clock: Callable[[], float]) -> None:
         self._kube, self._clock = kube, clock
@@ -22,10 +23,11 @@ class Inheritance:
         self._due = 0.0
 
     async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
-        """Patch the objects after a change, and every `APPLY_AGAIN_S`. Raises `KubeError`.
+        """Patch the inherited labels and annotations when the spec or the pods change, and every
+        `APPLY_AGAIN_S`. Raises `KubeError`.
 
-        Call it before any object is applied. Applying replaces the record of the inherited keys,
-        but does not remove a key that a patch has set.
+        Call this before applying any object. Applying overwrites the list of inherited keys without
+        removing the keys that a patch has set, so those would stay forever.
         """
         # A new pod may have a new claim, from a template that cannot change.
         state = cluster.metadata.generation, [pod["metadata"]["uid"] for pod in pods]
@@ -39,7 +41,7 @@ class Inheritance:
         self._done_for, self._due = state, self._clock() + APPLY_AGAIN_S
 
     async def _objects(self, cluster: Cluster) -> AsyncIterator[tuple[str, Object]]:
-        """The kind and metadata of each object. Those of other owners are left out."""
+        """Yield the kind and metadata of each of the cluster's objects that may need a patch."""
         kube, name, namespace = self._kube, cluster.metadata.name, cluster.metadata.namespace
         for kind, labels in (
             ("PersistentVolumeClaim", names.selector(name)),
@@ -65,7 +67,8 @@ class Inheritance:
 
 
 def _changes(cluster: Cluster, kind: str, meta: Object) -> Object:
-    """The merge patch for an object's metadata; empty if it needs none."""
+    """Return the merge patch that updates an object's inherited labels and annotations. It is empty
+    if they are current."""
     wanted = names.inherit(cluster, is_owned=kind == "Pod" or bool(meta.get("ownerReferences")))
     record = (meta.get("annotations") or {}).get(names.INHERITED, "").split()
     template = cluster.spec.pod_template
@@ -73,6 +76,7 @@ def _changes(cluster: Cluster, kind: str, meta: Object) -> Object:
     for part, of_pods in (("labels", template.labels), ("annotations", template.annotations)):
         held = meta.get(part) or {}
         before = [one.removeprefix(f"{part}:") for one in record if one.startswith(f"{part}:")]
+        # In a merge patch, None removes a key. So keys that are no longer inherited disappear.
         entries = dict.fromkeys([*before, names.INHERITED]) | wanted[part]
         changes[part] = {
             key: value

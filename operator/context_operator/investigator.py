@@ -1,7 +1,8 @@
-"""Asks Kubernetes why pods are missing or do not run, and makes it create forgotten ones.
+"""Finds out why pods are missing or not running, and prompts Kubernetes to retry creating them.
 
-A missing pod is tried as a dry run. The StatefulSet's event `FailedCreate` has the same words, but
-it stays after its cause is gone, and Kubernetes drops an object's events after the first 25.
+A missing pod is created as a dry run to get the error. The StatefulSet's `FailedCreate` event has
+the same text, but it outlives its cause, and Kubernetes drops an object's events after the first
+25.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,18 +19,20 @@ from context_operator.resources.spec import Cluster, Object
 from context_operator.stopwatch import Stopwatch
 
 LOOK_S = 5.0
-"""Time before the first look at a pod that does not run, and between two looks."""
+"""How long to wait before investigating a pod that is not running, and between investigations."""
 
 PODS_MAX = 3
-"""Maximum number of pods in one look. More usually have the same cause."""
+"""Maximum number of pods to investigate at a time. Further pods usually fail for the same
+reason."""
 
 POD_CREATION = Backoff(first_s=5.0, max_s=300.0)
-"""Time in which Kubernetes should have created a missing pod or claim, after each attempt to
-help."""
+"""How long to wait for Kubernetes to create a missing pod or volume claim before prompting it
+again."""
 
 
 class Investigator:
-    """Investigates the pods of one cluster. `clock` is monotonic; `now` returns RFC 3339."""
+    """Finds out why the pods of one cluster are not running. `clock` is monotonic, and `now`
+    returns RFC 3339."""
 
     def __init__(
         self, kube: KubeClient, clock: Callable[[], float], now: Callable[[], str]
@@ -49,13 +52,14 @@ class Investigator:
         pods: Sequence[Object],
         claims: Sequence[Claim],
     ) -> Cause | None:
-        """Why a pod does not run, if Kubernetes says so. Changes nothing."""
+        """Return why a pod is not running, if Kubernetes gives a reason. Changes nothing."""
         ordinals = suspects(desired, observed)
         if stateful_set is None or not ordinals:
             self._evidence = Evidence()
             self._since_look.read("")
             return None
-        # A new operator must not drop a stall for lack of evidence.
+        # A restarted operator investigates at once, or it would clear `Stalled` for lack of
+        # evidence.
         is_due = not self._has_looked and find_condition(cluster, "Stalled").get("status") == "True"
         if self._since_look.read("suspects") >= LOOK_S or is_due:
             self._has_looked = True
@@ -67,9 +71,9 @@ class Investigator:
         return Causes(cluster, pods, claims, self._evidence, self._now()).find(desired, observed)
 
     async def wake(self, cluster: Cluster, observed: Observed, claims: Sequence[Claim]) -> None:
-        """Write to a StatefulSet that lacks a pod or claim which it could create. Kubernetes waits
-        for up to 17 minutes after rejections, and does not notice that a claim is gone. Raises
-        `KubeError`."""
+        """Annotate the StatefulSet to make Kubernetes retry creating a missing pod or volume claim.
+        On its own, Kubernetes backs off for up to 17 minutes, and does not notice a deleted claim.
+        Raises `KubeError`."""
         there = {pod.ordinal for pod in observed.pods} & {claim.ordinal for claim in claims}
         missing = set(range(observed.set_replicas or 0)) - there
         is_due = bool(missing) and not self._evidence.rejections
@@ -107,7 +111,8 @@ class Investigator:
         return Evidence({ordinal: said for ordinal, said in rejections.items() if said}, events)
 
     async def _try(self, body: Object) -> str:
-        """Why the API server would refuse an object; empty if it would not."""
+        """Create an object as a dry run. Returns the API server's error, or an empty string on
+        success."""
         try:
             await self._kube.create(body, is_dry_run=True)
         except KubeError as problem:

@@ -49,7 +49,7 @@ KINDS: Mapping[str, str] = {
     "ContextKey": f"/apis/{GROUP}/{VERSION}|contextkeys",
     "ContextPolicy": POLICIES,
 }
-"""By kind: the path of its API group and version, and its plural."""
+"""Maps each resource kind to its API path and its plural name, separated by `|`."""
 
 
 class KubeError(Exception):
@@ -104,7 +104,7 @@ class KubeClient:
         return True
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        """An object; None if it does not exist."""
+        """Read an object, or return None if it does not exist."""
         try:
             found: Object = await self._call("GET", _path(kind, namespace, name))
         except KubeError as error:
@@ -116,7 +116,7 @@ class KubeClient:
     async def list(
         self, kind: str, namespace: str | None, labels: Mapping[str, str] | None = None
     ) -> list[Object]:
-        """All objects of a kind in one namespace, or in all."""
+        """List the objects of a kind that have `labels`, in one namespace or, with None, in all."""
         query = (
             [("labelSelector", ",".join(f"{name}={value}" for name, value in labels.items()))]
             if labels
@@ -127,7 +127,7 @@ class KubeClient:
         return items
 
     async def events(self, namespace: str, uid: str) -> builtins.list[Object]:
-        """The events of an object, oldest first."""
+        """List the events of an object, oldest first."""
         query = [("fieldSelector", f"involvedObject.uid={uid}")]
         response = await self._call("GET", _path("Event", namespace), query=query)
         return sorted(response["items"], key=_event_order)
@@ -243,7 +243,8 @@ class KubeClient:
 
 
 def _event_order(event: Object) -> tuple[str, str]:
-    """The last time of an event, in whole seconds. Its name has the first time, more exactly."""
+    """Return a key that sorts events by their last occurrence, in whole seconds. The name breaks
+    ties, because it contains the exact time of the first occurrence."""
     series = event.get("series") or {}
     last = series.get("lastObservedTime") or event.get("lastTimestamp") or event.get("eventTime")
     return (last or "")[:19], event["metadata"]["name"]
@@ -260,7 +261,7 @@ def _message(error: ApiException) -> str:
 
 
 def _status_message(body: object) -> str:
-    """The message of a `Status` object."""
+    """Extract the message from a Kubernetes error response, or return an empty string."""
     try:
         value = json.loads(body)  # type: ignore[arg-type]
     except (TypeError, ValueError):

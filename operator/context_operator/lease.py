@@ -29,7 +29,7 @@ HOLD_S = 8.0
 """Time without a renewal after which the holder stops."""
 
 TRY_S = 2.0
-"""Interval between renewals, and between looks at the Lease of another operator."""
+"""The interval between attempts to acquire or renew the Lease."""
 
 
 class Lease:
@@ -43,11 +43,12 @@ class Lease:
         self._seen: tuple[Object, float] = ({}, 0.0)
         """The last seen state of another holder's Lease, and when it was first seen."""
         self._deadline = -inf
-        """`HOLD_S` after the start of the last successful renewal: another operator may have seen
-        the write long before its response arrived."""
+        """When this operator must stop unless it renews the Lease. It counts from the start of the
+        last successful renewal, because another operator may see that write long before the
+        response arrives."""
 
     async def acquire(self) -> None:
-        """Return when this operator holds the Lease."""
+        """Wait until this operator holds the Lease."""
         while True:
             if await self._renew():
                 break
@@ -85,6 +86,7 @@ class Lease:
         """Take or renew the Lease, if possible."""
         began = self._clock()
         try:
+            # A request that hangs must not use up all the time for which the Lease is held.
             async with asyncio.timeout(HOLD_S / 2):
                 found = await self._kube.get("Lease", self._namespace, self._name)
                 if found is None:

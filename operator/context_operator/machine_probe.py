@@ -11,15 +11,18 @@ from context_operator.resources.spec import Cluster, Object
 
 
 class MachineProbe:
-    """The probe of one cluster. Its pod exists only while an answer is wanted."""
+    """Tests for a free machine by scheduling a probe pod. The pod exists only while the cluster
+    needs a machine."""
 
     def __init__(self, kube: KubeClient) -> None:
         self._kube = kube
+        # An earlier operator may have left a probe pod behind.
         self._may_exist = True
 
     async def look(self, cluster: Cluster, template: Object | None) -> bool:
-        """Whether a pod of this template has started on a machine without a pod of the cluster.
-        None ends the search. Raises `KubeError`."""
+        """Return whether a probe pod built from `template` has started on a machine that runs none
+        of the cluster's nodes. Creates the pod if needed, or deletes it if `template` is None.
+        Raises `KubeError`."""
         if template is None and not self._may_exist:
             return False
         meta = cluster.metadata
@@ -32,7 +35,7 @@ class MachineProbe:
                 await self._kube.create(wanted)
             return False
         owners = [one["uid"] for one in found["metadata"].get("ownerReferences") or []]
-        # A probe that was saved and created again has only its labels.
+        # A probe that was restored from a backup has lost its owner, but kept its labels.
         is_orphan = not owners and LABELS.items() <= (found["metadata"].get("labels") or {}).items()
         if meta.uid not in owners and not is_orphan:
             return False

@@ -1,9 +1,7 @@
-"""Finds the clusters and runs the reconciles of them: one task for each cluster, woken by events
-and by the clock.
+"""Finds all clusters and reconciles each in its own task, woken by watch events and by a timer.
 
-Reconciles of one cluster never overlap, and a failure of one cluster delays no other. Every cluster
-has a reconcile after `reconciler.IDLE_S` at the latest, even if the watch streams of Kubernetes are
-silent.
+Reconciles of one cluster never overlap, and a failing cluster delays no other. An idle cluster is
+reconciled every `reconciler.IDLE_S`, even if Kubernetes' watch streams are silent.
 """
 
 import asyncio
@@ -32,7 +30,7 @@ KINDS = "ContextCluster", "ContextPolicy", "ContextKey", "ContextBackup"
 BACKOFF = Backoff(first_s=2.0, max_s=30.0)
 RECONCILE_TIMEOUT_S = 120.0
 Key = tuple[str, str]
-"""Namespace and name."""
+"""The namespace and name of a cluster."""
 
 
 class Metrics:
@@ -88,14 +86,15 @@ class _ClusterLoop:
         self._wake.set()
 
     def policies_changed(self) -> None:
-        """As `wake`; the next reconcile reads the policies again."""
+        """Trigger a reconcile that reads the ContextPolicies again."""
         self._reconciler.policies_changed()
         self._wake.set()
 
     async def run(self) -> None:
-        """Return when the cluster was deleted."""
+        """Reconcile the cluster repeatedly until it is deleted."""
         try:
             while True:
+                # Clear first, so that an event during this reconcile triggers another one.
                 self._wake.clear()
                 result = await self._reconcile()
                 self._reconciled.set(not self._failures)
@@ -152,9 +151,10 @@ class Manager:
         self._loops: dict[Key, _ClusterLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._conditions: dict[str | None, list[tuple[str, ...]]] = {}
-        """The last listed conditions by namespace, so that a failed listing ends no alert."""
+        """The resources' conditions from the last successful scan of each namespace. They are kept
+        so that a failed scan does not resolve an alert."""
         self._scanned_at: float | None = None
-        """When the last scan ended; None before the first, while another operator leads."""
+        """When the last scan for clusters ended. None while this operator is on standby."""
         self.metrics = Metrics()
         self.metrics.oldest.set_function(self.oldest_reconcile_s)
 
@@ -165,19 +165,19 @@ class Manager:
         self._loops[namespace, name].wake()
 
     def wake_known(self, namespace: str, name: str) -> None:
-        """As `wake`, for an event of an object that belongs to a cluster. Ignored if the cluster is
-        unknown."""
+        """Trigger a reconcile of a cluster, but only if the cluster is already being managed."""
         if (namespace, name) in self._loops:
             self.wake(namespace, name)
 
     def wake_for_policy(self, namespace: str, cluster: str) -> None:
-        """As `wake_known`, for a policy of a cluster."""
+        """Tell a managed cluster that one of its ContextPolicies has changed, and trigger a
+        reconcile."""
         if (loop := self._loops.get((namespace, cluster))) is not None:
             loop.policies_changed()
 
     def oldest_reconcile_s(self) -> float:
-        """The age of the oldest of these: the last reconcile of each cluster and the last scan; 0
-        before `run`. The liveness probe uses it to detect a reconcile that hangs."""
+        """Return the longest time since any cluster was last reconciled, or since the last scan.
+        Returns 0 before `run`. The liveness probe uses this to detect a hang."""
         if self._scanned_at is None:
             return 0.0
         now = self._environment.clock()
@@ -246,7 +246,7 @@ class Manager:
         return found
 
     async def _report_orphans(self, namespace: str | None) -> None:
-        """Report missing clusters in the status of their policies."""
+        """Report `ClusterNotFound` on each ContextPolicy whose cluster does not exist."""
         for value in await self._environment.kube.list("ContextPolicy", namespace):
             try:
                 policy = parse_policy(value)

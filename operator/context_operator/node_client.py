@@ -19,8 +19,8 @@ SELF_TIMEOUT_S, VIEW_TIMEOUT_S = 3.0, 5.0
 STEP_TIMEOUT_S = 20.0
 
 NODES_MAX, SHARDS_MAX = 200, 1100
-"""The largest possible cluster, with a margin. The time of a plan grows with the product, and all
-clusters wait for it."""
+"""Limits on the cluster size that a node may report, somewhat above the real maximum. Planning time
+grows with nodes times shards, and blocks all other clusters."""
 
 VIEWS_AT_ONCE_MAX = 16
 """Maximum number of parallel requests for the view of the cluster. Each may hold a response of
@@ -28,7 +28,7 @@ VIEWS_AT_ONCE_MAX = 16
 
 
 class OperatorAdmin(balancer.ShardAdmin, Protocol):
-    """The steps of the balancer and the operator, as `admin_client.AdminClient` takes them."""
+    """The calls of the nodes' admin API that the operator uses. `AdminClient` implements them."""
 
     async def mark_node(
         self, node: str, *, draining: bool | None = None, removed: bool | None = None
@@ -43,10 +43,10 @@ class OperatorAdmin(balancer.ShardAdmin, Protocol):
 
 
 class NodeClient:
-    """Connections to the nodes of one cluster, with the operator's key and epoch.
+    """The operator's connections to the nodes of one cluster. Call `close` when done.
 
-    Addresses are URLs. With HTTPS, nodes must show a certificate for `host` of the authorities in
-    `trust` (PEM). Call `close` at the end.
+    Requests carry the API `key`, and changes also the fencing token `epoch`. Addresses are URLs.
+    With HTTPS, a node's certificate must be valid for `host` and signed by a CA in `trust` (PEM).
     """
 
     def __init__(self, key: str, epoch: int, trust: str = "", host: str = "") -> None:
@@ -55,10 +55,12 @@ class NodeClient:
         self._tls = TlsOptions(ssl.create_default_context(cadata=trust), host) if trust else None
         self._open: dict[str, AdminClient] = {}
         self._foreign: set[str] = set()
-        """Addresses of pods that are no nodes. Each is logged once."""
+        """The addresses of pods that did not respond like a Context Store node. Each is logged
+        once."""
 
     async def self_views(self, addresses: dict[int, str]) -> dict[int, SelfView]:
-        """Each node's report about itself, by ordinal. Nodes that do not respond are left out."""
+        """Ask each node for its own state, and return the responses by pod number. Nodes that do
+        not respond are left out."""
 
         async def ask(ordinal: int, address: str) -> tuple[int, SelfView] | None:
             try:
@@ -74,7 +76,7 @@ class NodeClient:
         return dict(response for response in responses if response is not None)
 
     async def nodes_rejecting(self, addresses: dict[int, str], key: str) -> list[int]:
-        """The ordinals of the nodes that do not accept this API key."""
+        """Return the numbers of the pods that reject this API key or do not respond."""
         client = NodeClient(key, self._epoch, self._trust, self._host)
         try:
             return sorted(addresses.keys() - await client.self_views(addresses))
@@ -84,8 +86,9 @@ class NodeClient:
     async def get_cluster(
         self, addresses: dict[int, str]
     ) -> tuple[OperatorAdmin, ClusterView] | None:
-        """The view of the cluster from one node, and that node; None if none responds. Prefers the
-        view with the most living members, because an isolated node sees all others as dead."""
+        """Ask the nodes for the cluster's state. Returns a client for the best-informed node and
+        its view, or None if no node responds. The view with the most live nodes wins, because an
+        isolated node sees all others as dead."""
         slots = asyncio.Semaphore(VIEWS_AT_ONCE_MAX)
 
         async def ask(address: str) -> tuple[OperatorAdmin, ClusterView] | None:
@@ -124,15 +127,15 @@ class NodeClient:
         return best
 
     def raise_epoch_above(self, epoch: int) -> None:
-        """Continue after an administrator with this epoch, even if this machine's clock is
-        behind."""
+        """Raise this client's fencing token above `epoch`. Tokens come from the clock, so an
+        earlier operator on a machine with a faster clock may have used a higher one."""
         if epoch >= self._epoch:
             self._epoch = epoch + 1
             for admin in self._open.values():
                 admin.set_epoch(self._epoch)
 
     async def begin(self, address: str, cluster_id: str) -> None:
-        """Let a node start the cluster. Raises `AdminError`."""
+        """Tell a node to bootstrap a new cluster. Raises `AdminError`."""
         await self._admin(address).begin(cluster_id)
 
     def _admin(self, address: str) -> AdminClient:
@@ -149,7 +152,7 @@ class NodeClient:
             )
 
     async def keep_only(self, addresses: Iterable[str]) -> None:
-        """Close the connections to all other addresses."""
+        """Close all connections except those to `addresses`."""
         self._foreign.intersection_update(addresses)
         for address in set(self._open) - set(addresses):
             await self._open.pop(address).close()
@@ -159,8 +162,9 @@ class NodeClient:
 
 
 def _is_enough(view: ClusterView) -> bool:
-    """Whether no other node can know more. Nodes ask each other for those that they do not reach,
-    so this is also true of a view with a leader of every shard."""
+    """Return whether a view is complete, so that no other node need be asked: all nodes are alive,
+    or every shard has a leader. The latter suffices because nodes ask each other about nodes that
+    they cannot reach."""
     is_led = bool(view.shards) and all(shard.leader is not None for shard in view.shards)
     return is_led or _reached(view) == len(view.nodes)
 

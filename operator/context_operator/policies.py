@@ -31,11 +31,11 @@ LOOK_AGAIN_S, BUSY_S, SILENT_S = 30.0, 1.0, 5.0
 no node responds."""
 
 OUTSIDE = frozenset({"summarize", "webhook"})
-"""The strategies that a node runs outside its log, and that can fail therefore."""
+"""The compaction strategies that call an external service, and so can fail."""
 
 
 class PolicyKeeper:
-    """Keeps the policies of one cluster. Its state is only a cache."""
+    """Syncs the ContextPolicies of one cluster to its nodes. Its own state is only a cache."""
 
     def __init__(
         self,
@@ -51,17 +51,18 @@ class PolicyKeeper:
         self._is_outdated = False
         """Whether a policy changed since the last reconcile began to read them."""
         self._default = ""
-        """The name in `spec.defaults.policyRef` when they were last read."""
+        """The value of `spec.defaults.policyRef` when the policies were last read."""
         self.problems: list[str] = []
-        """What is wrong with that reference, as sentences."""
+        """Error messages about `spec.defaults.policyRef`."""
 
     def forget(self) -> None:
         """Read the policies again in the next reconcile."""
         self._is_outdated = True
 
     async def keep(self, cluster: Cluster, admin: OperatorAdmin | None) -> None:
-        """Update the nodes from the resources, and the status of the resources from the nodes. Does
-        nothing if this was done a moment ago. Raises `KubeError`, `AdminError`."""
+        """Send the ContextPolicies to the nodes, and write the results to each resource's status.
+        Does nothing if this was done recently and no policy has changed. Raises `KubeError`,
+        `AdminError`."""
         default = ref.name if (ref := cluster.spec.defaults.policy_ref) else ""
         if self._clock() < self._due and not self._is_outdated and default == self._default:
             return
@@ -110,7 +111,8 @@ class PolicyKeeper:
         self._due = self._clock() + (LOOK_AGAIN_S if is_settled else BUSY_S)
 
     async def _report_silence(self, policies: list[ContextPolicy]) -> None:
-        """Say that the nodes have not seen a policy yet. Others keep their last status."""
+        """Report `ClusterNotReady` on the policies that no node has seen yet. Other policies keep
+        their status."""
         sentence = f"{self._cluster} does not serve yet; see the status of the ContextCluster."
         for policy in policies:
             accepted = (policy.status.get("conditions") or [{"status": "Unknown"}])[0]
@@ -140,8 +142,8 @@ class PolicyKeeper:
         return found
 
     async def _share_keys(self, cluster: Cluster, policies: list[ContextPolicy]) -> dict[str, str]:
-        """Copy the keys of the policies' endpoints into the Secret that the pods mount. Returns,
-        by policy, what is wrong with a reference."""
+        """Copy the API keys of the policies' models and webhooks into the Secret that pods mount.
+        Returns an error message for each policy whose key is unavailable, by policy name."""
         keys: dict[str, str] = {}
         missing: dict[str, str] = {}
         for policy in policies:
@@ -159,6 +161,7 @@ class PolicyKeeper:
                 missing[name] = Passing(f"Secret {ref.name} has no entry {ref.key}.")
             else:
                 keys[name] = value
+        # A Secret that is up to date is not applied again, so its owner is checked separately.
         held = await self._kube.get("Secret", self._namespace, names.compactor_keys(self._cluster))
         if keys != ((held or {}).get("data") or {}):
             await self._kube.apply(identity.compactor_keys(cluster, keys))
@@ -214,7 +217,7 @@ class PolicyKeeper:
         follows: list[NodePolicies],
         first: str,
     ) -> bool:
-        """Write the changes of the status. Returns whether nothing more is pending."""
+        """Update a policy's status. Returns False while some nodes have yet to load the policy."""
         status = policy_status(policy, response, follows, first, self._now())
         await self._write(policy, status)
         return all(one["generation"] for one in status["nodes"]) or not status["acceptedGeneration"]
@@ -239,7 +242,8 @@ class PolicyKeeper:
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """The nodes' generation of a policy, and the time when they first got it (RFC 3339)."""
+    """The nodes' response to an accepted policy: its generation, and when it was first stored (RFC
+    3339)."""
 
     generation: int
     created_at: str
@@ -247,14 +251,15 @@ class Taken:
 
 
 def newest(follows: list[NodePolicies]) -> list[NodePolicies]:
-    """The newest member of each name. While a volume is replaced, there are two."""
+    """Keep only the report of the newest node of each name. Two nodes share a name while a pod's
+    volume is being replaced."""
     by_name = {one.name: one for one in sorted(follows, key=lambda one: one.node)}
     return list(by_name.values())
 
 
 def first_default(responses: Iterable[tuple[ContextPolicy, Taken | str | None]]) -> str:
-    """The name of the default policy: of several, the one that the nodes got first. Empty without
-    any."""
+    """Return the name of the default policy, or an empty string. If several policies are marked as
+    the default, the oldest wins."""
     marked = [
         (response.created_at, policy.metadata.name)
         for policy, response in responses
@@ -264,7 +269,7 @@ def first_default(responses: Iterable[tuple[ContextPolicy, Taken | str | None]])
 
 
 def unseen_status(policy: ContextPolicy, reason: str, sentence: str, now: str) -> Object:
-    """`status` of a ContextPolicy that no node has seen."""
+    """Build the `status` of a ContextPolicy that no node has seen yet."""
     generation, before = policy.metadata.generation, policy.status.get("conditions") or []
     found = [("Accepted", None, reason, sentence), ("Ready", False, reason, sentence)]
     return {
@@ -278,8 +283,9 @@ def unseen_status(policy: ContextPolicy, reason: str, sentence: str, now: str) -
 def policy_status(
     policy: ContextPolicy, response: Taken | str, follows: list[NodePolicies], first: str, now: str
 ) -> Object:
-    """`status` of a ContextPolicy. `response`: the nodes' response, or the reason of their
-    rejection; `follows`: the generations that each node follows; `first`: the default policy."""
+    """Build the `status` of a ContextPolicy. `response` is the nodes' response or their error
+    message. `follows` lists the policies that each node has loaded, and `first` names the default
+    policy."""
     meta = policy.metadata
     is_accepted = isinstance(response, Taken)
     # After a rejection, the nodes follow the last valid generation.
@@ -327,6 +333,7 @@ def policy_status(
             f"{rejection}{kept}" or f"{loaded} of {len(nodes)} nodes have loaded it.{remark}",
         ),
     ]
+    # A missing Secret may still arrive with the same deployment, so it gets some time.
     if rejection and (not isinstance(response, Passing) or _refused_s(policy, now) >= STALL_S):
         found.append(("Stalled", True, "Invalid", rejection))
     if policy.spec.strategy in OUTSIDE:
@@ -350,6 +357,6 @@ def policy_status(
 
 
 def _refused_s(policy: ContextPolicy, now: str) -> float:
-    """For how long the status has said that the policy is not accepted."""
+    """Return how many seconds the policy's `Accepted` condition has been False."""
     accepted = (policy.status.get("conditions") or [{}])[0]
     return age_s(accepted["lastTransitionTime"], now) if accepted.get("status") == "False" else 0.0

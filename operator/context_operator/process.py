@@ -34,11 +34,12 @@ STALE_S = 300.0
 fails."""
 
 CRASHES = "CONTEXTSTORE_OPERATOR_CRASHES"
-"""Environment variable for tests, with the path of a folder. The process restarts once at each
-point between two effects, and leaves a file named after the point in the folder."""
+"""An environment variable for tests that names a folder. If it is set, the operator restarts once
+at each crash point, and records that with a file in the folder."""
 
 HANGS = "CONTEXTSTORE_OPERATOR_HANGS"
-"""As `CRASHES`, but the process hangs at a point if the folder has a file of its name."""
+"""An environment variable for tests that names a folder. The operator hangs at a crash point if the
+folder has a file with the point's name."""
 
 
 @click.command("operator")
@@ -159,6 +160,7 @@ async def run(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     manager = Manager(environment, namespaces)
+    # An operator on standby must answer its probes too, so the server starts before the Lease.
     server = await serve(manager, host, port)
     try:
         if lease is None or await until_stopped(stop, lease.acquire()):
@@ -172,8 +174,9 @@ async def run(
 
 
 async def until_stopped(stop: asyncio.Event, *parts: Coroutine[Any, Any, None]) -> bool:
-    """Run these parts until one ends or `stop` is set, then end all. Returns whether a part ended.
-    Raises its error: it ends the process, and Kubernetes restarts it."""
+    """Run coroutines until one finishes or `stop` is set, then cancel the rest. Returns whether one
+    finished. If it failed, its error is raised, so that the process exits and Kubernetes restarts
+    it."""
     tasks = [asyncio.ensure_future(part) for part in parts]
     stopping = asyncio.ensure_future(stop.wait())
     await asyncio.wait({*tasks, stopping}, return_when=asyncio.FIRST_COMPLETED)

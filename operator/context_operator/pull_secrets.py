@@ -12,19 +12,21 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 TYPES = ("kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg")
-"""No other Secret leaves the operator's namespace."""
+"""The types of image pull secrets. Secrets of other types are never copied out of the operator's
+namespace."""
 
 
 def with_pull_secrets(cluster: Cluster, secrets: Sequence[str]) -> Cluster:
-    """The cluster as if its `imagePullSecrets` named the copies of these Secrets too."""
+    """Return the cluster with its copies of the operator's pull `secrets` added to
+    `imagePullSecrets`."""
     added = [{"name": names.pull_secret(cluster.metadata.name, name)} for name in secrets]
     spec = replace(cluster.spec, image_pull_secrets=[*cluster.spec.image_pull_secrets, *added])
     return replace(cluster, spec=spec)
 
 
 async def read_copy(kube: KubeClient, cluster: Cluster, namespace: str, name: str) -> Object | None:
-    """The cluster's copy of a Secret; None if that is missing or no pull secret. Raises
-    `KubeError`."""
+    """Read an image pull secret, and build a copy for the cluster's namespace. Returns None if the
+    Secret is missing or has another type. Raises `KubeError`."""
     found = await kube.get("Secret", namespace, name)
     if found is None or found.get("type") not in TYPES:
         return None

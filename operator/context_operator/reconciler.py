@@ -1,8 +1,11 @@
-"""One reconcile of one cluster: observe, plan, apply, take one step, report.
+"""Reconciles one cluster: observes it, plans, applies its objects, takes one step, and reports.
 
-`planning/plan.py` decides which step is safe. A reconcile uses only what it reads, so it may stop
-at any line, and the next one continues. The identity is created before any pod and never replaced.
-A step is taken only after everything that it needs was applied.
+`planning/plan.py` decides which step is safe. A reconcile relies only on what it reads, so it may
+stop at any line and the next reconcile continues. A step is taken only after the objects that it
+needs have been applied.
+
+The *identity ConfigMap* holds the cluster's id and records whether the cluster has ever started. It
+is created before any pod and never replaced.
 """
 
 import logging
@@ -63,17 +66,21 @@ from context_operator.stopwatch import Stopwatch
 logger = logging.getLogger("contextstore.operator")
 
 AGAIN_S, BUSY_S, IDLE_S = 0.3, 1.5, 15.0
-"""Pause until the next reconcile: after a step, while something is pending, and with nothing to do.
-Events end the pause."""
+"""The pause before the next reconcile: after a step, while work is pending, and when idle. A watch
+event ends the pause early."""
 
 JOB_S = 3.0
-"""Pause while a backup or a restore runs. Jobs are not watched, for the same reason as pods."""
+"""The pause between reconciles while a backup or a restore runs. Jobs are polled, because kopf
+would watch every Job in Kubernetes."""
 
 
 @dataclass(slots=True)
 class OperatorEnvironment:
-    """The reconciler's environment. `epoch` is higher at each start of an operator; `clock` is
-    monotonic, `now` returns RFC 3339."""
+    """The Kubernetes client, clocks and settings that all reconcilers share.
+
+    `epoch` is a fencing token that grows with each start of an operator. `clock` is monotonic, and
+    `now` returns the time in RFC 3339.
+    """
 
     kube: KubeClient
     default_image: str
@@ -81,7 +88,8 @@ class OperatorEnvironment:
     clock: Callable[[], float]
     now: Callable[[], str]
     crash: Callable[[str], Awaitable[None]]
-    """Called with the name of a point between two effects. Tests end the process there."""
+    """A hook that is called between two writes, with the name of that point, so that tests can
+    crash the operator there."""
     operator_namespace: str | None
     """Namespace of the operator's own pod; None outside Kubernetes."""
     assigns_user: bool = False
@@ -92,15 +100,16 @@ class OperatorEnvironment:
 
 @dataclass(slots=True)
 class Result:
-    """Pause until the next reconcile, and whether the cluster was deleted."""
+    """The result of a reconcile: how long to pause before the next one, and whether the cluster was
+    deleted."""
 
     pause_s: float
     is_gone: bool = False
 
 
 class ClusterReconciler:
-    """Reconciles one cluster, again and again. All its state is a cache: connections, and the
-    objects and reports that it sent last."""
+    """Brings one cluster in line with its ContextCluster resource. It holds only connections,
+    timers and caches, so a restart of the operator loses nothing."""
 
     def __init__(self, environment: OperatorEnvironment, namespace: str, name: str) -> None:
         self._environment, self._kube = environment, environment.kube
@@ -126,10 +135,11 @@ class ClusterReconciler:
         self._reporter = Reporter(self._kube, clock, now)
         self._known: Known | None = None
         self._nodes: NodeClient | None = None
-        """Connected with the credentials in `_known`."""
+        """The client for the cluster's nodes. It is replaced when the operator's credentials
+        change."""
         self._has_looked = False
-        """Whether the epoch of the last administrator was read. The steps of this operator need a
-        higher one."""
+        """Whether the cluster's epoch (its fencing token) has been read. Nodes reject steps with an
+        older epoch, so this operator must first raise its own."""
         self._lacking, self._failing = Stopwatch(clock), Stopwatch(clock)
         self._investigator = Investigator(self._kube, clock, now)
         self._stalls = StallTimer(clock)
@@ -247,7 +257,8 @@ class ClusterReconciler:
         return Result(_pause(outcome, is_lacking=lack is not None))
 
     async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[str]:
-        """Returns problems as sentences."""
+        """Copy `spec.inheritedMetadata` to the cluster's existing objects. Returns error
+        messages."""
         try:
             if not cluster.spec.paused:
                 await self._inheritance.keep(cluster, pods)
@@ -258,8 +269,11 @@ class ClusterReconciler:
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> tuple[Object, Kept | None, list[str]]:
-        """Returns the identity, the credentials, and problems as sentences. Without credentials no
-        step may be taken. Changes nothing for a paused cluster."""
+        """Create or update the identity ConfigMap and the credentials, and connect to the nodes.
+
+        Returns the ConfigMap, the credentials and error messages. The credentials are None if no
+        step may be taken. Changes nothing for a paused cluster.
+        """
         known: Object = {"data": {}}
         try:
             if cluster.spec.paused:
@@ -288,6 +302,7 @@ class ClusterReconciler:
                 await self._reporter.event(cluster, "Normal", "ApiKeyRevoked", sentence)
             return known, kept, kept.errors
         except (Unusable, Foreign) as problem:
+            # The stored credentials may still work, so the status can go on reporting the nodes.
             await self._connect(await self._credentials.read(cluster))
             return known, None, [str(problem)]
         except KubeError as problem:
@@ -295,7 +310,8 @@ class ClusterReconciler:
 
     @staticmethod
     def _refused(problem: KubeError) -> str:
-        """A rejection as a sentence. Raises `problem` if the API server did not respond."""
+        """Turn a Kubernetes error into a message for the status. Re-raises the error if the API
+        server did not respond."""
         if problem.status == 0:
             raise problem
         said = f"Kubernetes refused: {problem}"
@@ -314,6 +330,7 @@ class ClusterReconciler:
         addresses = pod_addresses(self._name, pods)
         has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
         has_pods = stateful_set is not None and stateful_set["spec"].get("replicas") != 0
+        # A paused cluster keeps its pods, even if its spec asks for hibernation.
         is_hibernating = cluster.spec.hibernate and not (cluster.spec.paused and has_pods)
         admin, view, self_views = None, None, {}
         if self._nodes is not None and addresses and not is_hibernating:
@@ -347,7 +364,7 @@ class ClusterReconciler:
         return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
     def _kept(self, pods: list[Object], claims: list[Claim]) -> int:
-        """The number of pods that a StatefulSet needs to include all existing volumes and pods."""
+        """Return how many replicas a StatefulSet needs to cover all existing volumes and pods."""
         ordinals = [
             *(claim.ordinal for claim in claims if not claim.is_blank),
             *(names.parse_ordinal(self._name, pod["metadata"]["name"]) for pod in pods),
@@ -360,10 +377,12 @@ class ClusterReconciler:
         return storage.parse_claims(self._name, found)
 
     def _replace(self, cluster: Cluster) -> int | None:
-        """The number of the pod whose volume is to be replaced; -1 if the annotation names none."""
+        """Return the number of the pod whose volume the `replace` annotation asks to replace.
+        Returns None without the annotation, and -1 if it is invalid."""
         wish = cluster.metadata.annotations.get(names.REPLACE)
         if wish is None:
             return None
+        # The value is a pod's number or name. The executor appends "/" and the uid of the claim.
         ordinal = wish.partition("/")[0].removeprefix(f"{self._name}-")
         return int(ordinal) if ordinal.isascii() and ordinal.isdigit() and len(ordinal) < 4 else -1
 
@@ -372,8 +391,8 @@ class ClusterReconciler:
     async def _identity(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> Object:
-        """The cluster's identity, created if it is missing. Raises `Unusable` if there may be data
-        of an unknown cluster id."""
+        """Return the ConfigMap that holds the cluster's id, and create it if it is missing. Raises
+        `Unusable` if the volumes may hold data of a cluster whose id is unknown."""
         kube, name = self._kube, names.identity(self._name)
         known = await kube.get("ConfigMap", self._namespace, name)
         if known is not None:
@@ -387,6 +406,7 @@ class ClusterReconciler:
             return known
         claims = await self._claims()
         held_id: str | None = ""
+        # The ConfigMap may have been lost. If there can be data, only the nodes know the right id.
         if any(not claim.is_blank for claim in claims) or (stateful_set is not None and not claims):
             held_id = await self._held_id(cluster, stateful_set, pods)
         if held_id is None:
@@ -405,7 +425,8 @@ class ClusterReconciler:
         return found
 
     async def _pin_image(self, cluster: Cluster, known: Object) -> None:
-        """Record the default image in the identity `known`, before a pod first runs it."""
+        """Record the default image in the identity ConfigMap before any pod runs it, so that
+        upgrading the operator does not upgrade the cluster."""
         data = known.setdefault("data", {})
         is_needed = cluster.spec.image is None and cluster.spec.version is None
         image = identity.default_image(cluster, known) or (
@@ -419,8 +440,8 @@ class ClusterReconciler:
     async def _held_id(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> str | None:
-        """The id of the cluster to which all pods of the set belong; empty if all their volumes are
-        empty. None if that is not known."""
+        """Ask all pods which cluster their data belongs to, and return its id. Returns an empty
+        string if all volumes are empty, and None if a pod cannot tell or the pods disagree."""
         addresses = pod_addresses(self._name, pods)
         if stateful_set is None or len(addresses) != stateful_set["spec"].get("replicas", 1):
             return None
@@ -447,8 +468,8 @@ class ClusterReconciler:
     async def _hand_out(
         self, cluster: Cluster, kept: Kept, observed: Observed, pods: list[Object]
     ) -> str:
-        """Give the pods and apps the newest credentials. Returns why some pods do not use them
-        yet."""
+        """Deliver the newest credentials to the pods and to the apps' Secrets. Returns a message if
+        some pods do not use them yet."""
         gateways = await gateway_pods(self._kube, cluster)
         await self._applier.update_files([*pods, *gateways], kept.files)
         keys, addresses = self._credentials.context_keys, pod_addresses(self._name, pods)
@@ -474,7 +495,8 @@ class ClusterReconciler:
     async def _keep_volumes(
         self, cluster: Cluster, stateful_set: Object | None, claims: list[Claim], image: str
     ) -> str:
-        """Returns why Kubernetes refuses a new size."""
+        """Apply `spec.storage` to the volume claims. Returns Kubernetes' error if it rejects a
+        resize, or else an empty string."""
         # A replaced StatefulSet would not know how many pods it had before hibernation.
         if stateful_set is None or cluster.spec.hibernate or not stateful_set["spec"]["replicas"]:
             return ""
@@ -498,6 +520,7 @@ def _pause(outcome: ReconcileOutcome, *, is_lacking: bool) -> float:
     step = outcome.decision.step
     if outcome.error:
         return BUSY_S * 2
+    # A healthy cluster plans a balancing step in every reconcile, even with nothing to move.
     is_quiesced = isinstance(step, steps.Wait) or (
         isinstance(step, steps.Move) and step.balances and not outcome.moves_left
     )

@@ -1,7 +1,7 @@
-"""Waits for the objects of a resource that was saved and created again, as Velero does.
+"""Waits for a cluster's Secrets and ConfigMaps while a tool such as Velero restores its namespace.
 
-They arrive in any order, and such tools skip an object that exists. So a credential that the
-operator generated in between would take the place of the saved one.
+The objects arrive in any order, and such tools skip objects that already exist. So a credential
+that the operator generated too early would displace the saved one.
 """
 
 import secrets
@@ -13,11 +13,12 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Meta
 
 WAIT_S = 300.0
-"""Time after the creation of a resource within which its other objects are expected."""
+"""How long a restored resource waits for its Secrets and ConfigMaps to be restored too."""
 
 
 def is_recreated(cluster: Cluster, now: str) -> bool:
-    """Whether the cluster is a saved copy of an earlier one, whose objects may still arrive."""
+    """Return whether the ContextCluster was recently restored by a tool such as Velero, so that its
+    other objects may still arrive."""
     meta = cluster.metadata
     name, _, uid = meta.annotations.get(names.SEEN_AS, "").partition("/")
     return name == meta.name and uid != meta.uid and is_recent(meta, now)
@@ -29,8 +30,9 @@ def is_recent(meta: Meta, now: str) -> bool:
 
 
 async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
-    """A sentence while a recreated cluster lacks an object that cannot be generated again. Marks
-    any other cluster, so that a copy of it is recognized. Raises `KubeError`."""
+    """Return a status message while a restored cluster waits for an object that cannot be
+    regenerated. Any other cluster is annotated with its uid, so that a restored copy can be
+    recognized later. Raises `KubeError`."""
     meta, spec = cluster.metadata, cluster.spec
     if not is_recreated(cluster, now):
         if meta.annotations.get(names.SEEN_AS) != (mark := f"{meta.name}/{meta.uid}"):
@@ -51,7 +53,8 @@ async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
 
 
 def waiting_for(what: str, annotation: str) -> str:
-    """The sentence of a resource that has this annotation of an earlier one."""
+    """Return the status message of a restored resource that waits for the object `what`. Removing
+    `annotation` ends the wait."""
     return (
         f"This resource is a saved copy, so it waits up to {WAIT_S / 60:.0f} minutes for {what} to"
         f" be restored. To go on without it, remove the annotation {annotation}."
@@ -59,6 +62,7 @@ def waiting_for(what: str, annotation: str) -> str:
 
 
 def new_cluster_id() -> str:
-    """For every start on empty volumes. With the id of a lost cluster, an empty one would take its
-    place in the destination and in the archive, and its retention would remove the good backups."""
+    """Generate a cluster id. Every start on empty volumes needs a new id. Otherwise the empty
+    cluster would pass for the lost one in the archive and the backups, and its retention would
+    delete the good backups."""
     return secrets.token_hex(16)

@@ -27,21 +27,23 @@ logger = logging.getLogger("contextstore.operator")
 
 
 REFUSED_S = 10.0
-"""Time after which a refused change is worth a warning: many are possible a moment later."""
+"""How long a requested change must stay blocked before a warning is created. Many changes become
+possible a moment later."""
 
 
 class Reporter:
-    """Reports on one cluster. Events follow from changes of its status, so there is one for each
-    state. `clock` is monotonic; `now` gives the time as RFC 3339."""
+    """Writes the status and events of one cluster. Events come from changes of the status, so they
+    do not repeat. `clock` is monotonic, and `now` returns RFC 3339."""
 
     def __init__(
         self, kube: KubeClient, clock: Callable[[], float], now: Callable[[], str]
     ) -> None:
         self._kube, self._clock, self._now = kube, clock, now
         self._step = ""
-        """The last step that had an event."""
+        """The message of the last event about a step, kept to avoid duplicates."""
         self._rejection: tuple[str, float] = ("", 0.0)
-        """The reason of the current rejection and its time; infinite after the event."""
+        """Why a requested change is blocked, and since when. The time is set to infinity once the
+        warning has been created."""
         self._services = service_health.Transitions()
         self._missing_kinds: set[str] = set()
 
@@ -91,8 +93,8 @@ class Reporter:
             await self.event(cluster, "Warning", "MonitorNotCreated", sentence)
 
     async def _report_unknown_settings(self, cluster: Cluster) -> None:
-        """An event for each name in `spec.config` that is no setting. It stops nothing, because a
-        newer image may have the setting."""
+        """Warn about each unknown setting in `spec.config`. This is not an error, because a newer
+        image may have the setting."""
         known = [row.name for row in SPECS]
         for name in sorted(set(cluster.spec.config) - set(known)):
             near = get_close_matches(name, known, 1)
@@ -103,8 +105,8 @@ class Reporter:
     async def _report_state(
         self, cluster: Cluster, before: list[Object], conditions: list[Object]
     ) -> None:
-        """An event when an operation begins, when something fails, and when the cluster is
-        ready."""
+        """Create an event when an operation begins, when something fails, and when the cluster
+        becomes ready."""
         known = [one[:2] for one in _headlines(before)]
         for kind, reason, sentence in _headlines(conditions):
             if (kind, reason) not in known:
@@ -115,7 +117,7 @@ class Reporter:
     async def _report_majority(
         self, cluster: Cluster, before: list[Object], conditions: list[Object]
     ) -> None:
-        """A warning when a machine begins to hold a majority."""
+        """Warn when one machine begins to hold a majority of a shard's replicas."""
         old, new = (
             [
                 one["message"]
@@ -128,7 +130,8 @@ class Reporter:
             await self.event(cluster, "Warning", machine_status.MAJORITY, new[0])
 
     async def _report_backups(self, cluster: Cluster, status: Object) -> None:
-        """A warning for each failed backup, and for other clusters in the destination."""
+        """Warn about a newly failed backup, and about other clusters' backups in the same
+        destination."""
         before, after = cluster.status.get("backup") or {}, status.get("backup") or {}
         if after.get("lastFailure") not in (None, before.get("lastFailure")):
             await self.event(cluster, "Warning", "BackupFailed", after["lastFailure"])
@@ -137,7 +140,7 @@ class Reporter:
             await self.event(cluster, "Warning", FOREIGN_BACKUPS, sentence)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
-        """An event when a pod, volume or member is removed, and for a repair."""
+        """Create an event when a pod, volume or node is removed, and for a repair."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
         if (is_removal or decision.operation == "Repair") and decision.sentence != self._step:
             self._step = decision.sentence
@@ -182,7 +185,7 @@ async def create_event(
 
 
 def _headlines(conditions: list[Object]) -> list[tuple[str, str, str]]:
-    """The state of a cluster as events: type, reason and sentence."""
+    """Summarize a cluster's conditions as events, each a tuple of type, reason and message."""
     found = {one["type"]: one for one in conditions}
     if problems := [
         ("Normal" if one["reason"] == RECOVERING else "Warning", one["reason"], one["message"])

@@ -1,6 +1,7 @@
-"""Decides when a problem has lasted so long that only a person can solve it.
+"""Decides when a problem has lasted long enough to mark the cluster as `Stalled`, which means that
+the user must act.
 
-Times start again with each change of the spec, so a rollback never inherits a stall.
+The timers restart with each change of the spec, so a rollback never inherits a stall.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +14,8 @@ from context_operator.stopwatch import Stopwatch
 
 
 class Passing(str):
-    """A problem, as a sentence, that may pass by itself, such as a timeout."""
+    """The message of an error that may resolve itself, such as a timeout. It never marks a cluster
+    as `Stalled`."""
 
     __slots__ = ()
 
@@ -32,7 +34,8 @@ class StallTimer:
         errors: Sequence[str],
         lack: Diagnosis | None,
     ) -> ReconcileOutcome:
-        """The outcome with the cause once it is worth a report, and with stalls."""
+        """Return `outcome` with the problems that have lasted long enough to be reported, or to
+        mark the cluster as `Stalled`."""
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
         if cause is not None and lasted_s >= cause.report_s:
             outcome = replace(outcome, cause=cause)
@@ -41,6 +44,7 @@ class StallTimer:
         lasting = " ".join(one for one in errors if not isinstance(one, Passing))
         if _lasted_s(self._errors, cluster, "NotReconciled" if lasting else "") >= STALL_S:
             outcome = outcome.with_stall("NotReconciled", lasting)
+        # If the volume is being resized, the user has already acted.
         is_full = lack is not None and lack.reason == "DiskFull" and outcome.volumes.lack is None
         if _lasted_s(self._full, cluster, "DiskFull" if is_full else "") >= STALL_S and lack:
             outcome = outcome.with_stall(*lack)
@@ -48,8 +52,9 @@ class StallTimer:
 
 
 def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
-    """For how long the present spec has had a problem; very long if the status has it as a stall,
-    because a new operator has not seen its start."""
+    """Return how many seconds the problem `reason` has lasted under the current spec. A problem
+    that is already reported as `Stalled` counts as very old, so that a restarted operator does not
+    clear it."""
     generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
     lasted_s = stopwatch.read(reason and f"{reason} {generation}")
     is_known = (stalled.get("reason"), stalled.get("observedGeneration")) == (reason, generation)

@@ -15,7 +15,8 @@ from context_operator.resources.spec import Cluster, Object
 from context_operator.resources.statefulset import RETENTION, restart_hash, template_hash
 
 LOOKS_MAX, LOOK_PAUSE_S = 100, 0.1
-"""Waiting for Kubernetes to act on a changed or deleted StatefulSet."""
+"""How many times, and at what interval, to poll while Kubernetes processes a changed or deleted
+StatefulSet."""
 
 
 async def keep_template(
@@ -48,7 +49,8 @@ async def keep_template(
 async def _look(
     kube: KubeClient, at: tuple[str, str, str], is_done: Callable[[Object | None], bool]
 ) -> Object | None:
-    """An object as soon as it `is_done`, or after the last look."""
+    """Poll an object until `is_done` accepts it or the attempts run out, and return its last
+    state."""
     for _ in range(LOOKS_MAX):
         if is_done(found := await kube.get(*at)):
             break

@@ -20,7 +20,7 @@ unnoticed."""
 
 
 def build_registry(manager: Manager) -> kopf.OperatorRegistry:
-    """Handlers for all objects whose changes may require a step."""
+    """Register kopf handlers that wake the manager when a relevant object changes."""
     registry = kopf.OperatorRegistry()
     ours = {"app.kubernetes.io/managed-by": names.MANAGER}
 
@@ -57,7 +57,8 @@ def build_registry(manager: Manager) -> kopf.OperatorRegistry:
 
 
 def kopf_settings() -> kopf.OperatorSettings:
-    """kopf's settings: it writes nothing to Kubernetes, and watches are short."""
+    """Return settings with which kopf writes nothing to Kubernetes and restarts its watches
+    often."""
     settings = kopf.OperatorSettings()
     settings.posting.enabled = False
     settings.scanning.disabled = True

@@ -11,13 +11,13 @@ POD_LABEL = "batch.kubernetes.io/controller-uid"
 
 
 def name_of(pod: Object) -> str:
-    """The name of a pod's Job."""
+    """Return the name of the Job that created a pod."""
     name: str = pod["metadata"]["labels"].get("batch.kubernetes.io/job-name", "")
     return name
 
 
 async def read_state(kube: KubeClient, job: Object, now: str) -> JobState:
-    """The state of a Job. Ends the retries of one that has failed for good; its pods stay, with
+    """Read the state of a Job. If it has failed permanently, stop its retries but keep its pods for
     their logs. Raises `KubeError`."""
     meta = job["metadata"]
     pods = await kube.list("Pod", meta["namespace"], {POD_LABEL: meta["uid"]})
@@ -28,8 +28,8 @@ async def read_state(kube: KubeClient, job: Object, now: str) -> JobState:
 
 
 async def read_needs(kube: KubeClient, namespace: str, destination: Destination) -> tuple[str, str]:
-    """Read the objects that a destination names. Returns a sentence about a missing one, which
-    would keep a pod from starting, and a hash of their entries. Raises `KubeError`."""
+    """Check that the Secrets and other objects named by a backup destination exist. Returns an
+    error message, which is empty if they do, and a hash of their contents. Raises `KubeError`."""
     secret, authority = destination.credentials_secret_ref, destination.ca_secret_ref
     claim = destination.persistent_volume_claim
     needs = [
@@ -47,6 +47,6 @@ async def read_needs(kube: KubeClient, namespace: str, destination: Destination)
             return f"{kind} {name} of destination.{field} does not exist; create it.", ""
         if entry and entry not in (found.get("data") or {}):
             return f"{kind} {name} of destination.{field} has no entry {entry}; add it.", ""
-        # The uid keeps the hash from telling anything about the entries.
+        # The uid is a salt, so that the hash reveals nothing about the Secret's contents.
         contents += [found["metadata"]["uid"], json.dumps(found.get("data"), sort_keys=True)]
     return "", identity.short_hash(*contents)

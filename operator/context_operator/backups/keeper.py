@@ -1,7 +1,7 @@
 """Runs the ContextBackups of one cluster, one at a time and oldest first.
 
-A Job is named after the uid of its ContextBackup, and recorded before it is deleted. So each backup
-runs once, wherever the operator stops.
+Each Job is named after the uid of its ContextBackup, and its result is recorded before it is
+deleted. So each backup runs once, even if the operator restarts.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,20 +22,20 @@ BLOCKED_S = 600.0
 """Time after which a backup whose pod does not start fails, and lets the next one begin."""
 
 FAILED_KEPT, COMPLETED_KEPT = 3, 200
-"""Number of scheduled ContextBackups that stay in each of these phases."""
+"""How many failed and how many completed ContextBackups of the schedule are kept."""
 
 
 class BackupKeeper:
-    """Keeps the backups of one cluster. `now` returns RFC 3339; `assigns_user` as in
-    `statefulset.Chosen`."""
+    """Starts and tracks the backups of one cluster. `now` returns RFC 3339. `assigns_user` is true
+    if the platform chooses the pods' user, as OpenShift does."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
         self._records = Records(kube, now)
 
     async def keep(self, cluster: Cluster, observed: Observed, image: str) -> BackupSummary:
-        """Follow the running backup, and start the next. A paused cluster starts none. Raises
-        `KubeError`."""
+        """Update the status of the running backup, and start the next one unless the cluster is
+        paused. Raises `KubeError`."""
         meta = cluster.metadata
         backups = [
             one
@@ -58,6 +58,7 @@ class BackupKeeper:
         if not cluster.spec.paused:
             await self._follow_schedule(cluster, found, backups)
             await self._forget_surplus(backups)
+        # ContextBackups outlive their cluster, so some may belong to an earlier one of this name.
         own = [one for one in backups if one.status.get("clusterId") == observed.cluster_id]
         summary = backup_status.summarize(
             cluster, own, observed, await self._erasures(cluster, found)
@@ -70,8 +71,8 @@ class BackupKeeper:
         )
 
     async def _without_copies(self, cluster: Cluster, backups: list[Backup]) -> list[Backup]:
-        """Delete the scheduled backups of an earlier cluster that have lost their status, as when
-        Velero restores them. They would all run again."""
+        """Delete an earlier cluster's scheduled ContextBackups that have lost their status, and
+        return the rest. Velero restores them without a status, so they would all run again."""
         uid = cluster.metadata.uid
         copies = [
             one
@@ -84,8 +85,8 @@ class BackupKeeper:
         return [one for one in backups if one not in copies]
 
     async def _erasures(self, cluster: Cluster, found: Sequence[Object]) -> Object:
-        """New fields of `status.backup`, from the Jobs that have saved erasures since the last one
-        that it has."""
+        """Return updates for `status.backup` from the newest erasure Jobs. These Jobs record at the
+        backup destination which data was erased, so that a restore does not bring it back."""
         fields: Object = {}
         seen = (cluster.status.get("backup") or {}).get("erasuresTriedAt", "")
         for job in sorted(found, key=lambda job: job["metadata"]["creationTimestamp"]):
@@ -166,7 +167,7 @@ class BackupKeeper:
             case job_state.Blocked(cause, waited_s) if waited_s < BLOCKED_S:
                 return await write(backup, RUNNING, "CannotStart", cause)
             case job_state.Blocked(cause):
-                # The Job goes first: it must not start after the next one.
+                # Delete the Job first, or it could still start while the next backup runs.
                 await self._kube.delete("Job", backup.metadata.namespace, name)
                 return await write(backup, FAILED, "CannotStart", cause)
             case job_state.Failed(reason, cause):
@@ -197,8 +198,9 @@ class BackupKeeper:
     async def _follow_schedule(
         self, cluster: Cluster, found: Sequence[Object], backups: Sequence[Backup]
     ) -> None:
-        """Replace the CronJob's Job by a ContextBackup. It stays while an earlier scheduled backup
-        has not ended, so that the CronJob skips its next times."""
+        """Replace the placeholder Job that the CronJob has created with a ContextBackup. While an
+        earlier scheduled backup is unfinished the Job is left in place, so the CronJob skips its
+        next runs."""
         if any(_is_scheduled(one) and not backup_status.has_ended(one) for one in backups):
             return
         meta = cluster.metadata
@@ -234,7 +236,7 @@ class BackupKeeper:
 def _wait(
     cluster: Cluster, observed: Observed, older: Sequence[Backup], backups: Sequence[Backup]
 ) -> tuple[str, str] | None:
-    """Why a backup cannot start now, as a reason and a sentence."""
+    """Return the reason and message for why a backup must wait, or None if it can start."""
     name = cluster.metadata.name
     if running := [one.metadata.name for one in backups if phase(one) == RUNNING]:
         return "Queued", f"Waiting for the backup {running[0]}."

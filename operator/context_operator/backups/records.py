@@ -18,17 +18,19 @@ from context_operator.reporter import create_event
 from context_operator.resources.spec import Backup, Object
 
 WARNED = (PRUNE_FAILED, FILES_CORRUPT, "Retrying", "CannotStart")
-"""Reasons whose event is a warning, although the backup has not failed."""
+"""The status reasons that produce a Warning event even though the backup has not failed."""
 
 
 class Records:
-    """The ContextBackups. `now` returns RFC 3339. Methods raise `KubeError`."""
+    """Reads and updates ContextBackup resources. `now` returns RFC 3339. Methods raise
+    `KubeError`."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str]) -> None:
         self._kube, self._now = kube, now
 
     async def read(self, namespace: str | None) -> list[Backup]:
-        """Those of a namespace or of all, oldest first."""
+        """List the ContextBackups of a namespace, or of all namespaces if it is None, oldest
+        first."""
         found = [
             msgspec.convert(one, Backup)
             for one in await self._kube.list("ContextBackup", namespace)
@@ -39,8 +41,8 @@ class Records:
     async def write(
         self, backup: Backup, phase: str, reason: str, sentence: str, fields: Object | None = None
     ) -> Backup:
-        """Set the phase, the conditions and `fields`, with an event for a new reason. Returns the
-        changed backup."""
+        """Write a backup's phase, conditions and extra `fields` to its status, and create an event
+        if the reason has changed. Returns the updated backup."""
         meta, now = backup.metadata, self._now()
         status = {
             **backup.status,
@@ -61,7 +63,8 @@ class Records:
     async def report_orphans(
         self, namespace: str | None, clusters: Container[tuple[str, str]]
     ) -> None:
-        """Report missing clusters. `clusters` has the namespace and name of the existing ones."""
+        """Update the status of unfinished backups whose cluster does not exist. `clusters` holds
+        the namespace and name of each existing cluster."""
         for backup in await self.read(namespace):
             meta, cluster = backup.metadata, backup.spec.cluster_ref.name
             if (meta.namespace, cluster) in clusters or backup_status.has_ended(backup):

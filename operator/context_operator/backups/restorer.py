@@ -26,7 +26,8 @@ from context_operator.resources.spec import Backup, Cluster, Destination, Object
 
 SKIPPED, CANCELLED = "Skipped", "Cancelled"
 OPENING = "Opening the Service for clients."
-"""The next reconcile does that, and only then reports the end."""
+"""The status message just after a restore. The next reconcile opens the Service, and only then
+reports the restore as finished."""
 AGAIN = (
     "The restore starts again when you change bootstrap.fromBackup or its Secrets, or run: kubectl"
     " delete job {}. To cancel it and start empty, remove bootstrap."
@@ -34,8 +35,8 @@ AGAIN = (
 
 
 class NoSource(Exception):
-    """The backup to restore is not known, or not usable. The message says what to do. `reason` is
-    that of the stall; empty if waiting helps."""
+    """The backup to restore cannot be found or used. The message says what to do. `reason` is for
+    the `Stalled` condition, and is empty if waiting may help."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -43,15 +44,15 @@ class NoSource(Exception):
 
 
 class Restorer:
-    """Restores one cluster. `now` returns RFC 3339; `assigns_user` as in `statefulset.Chosen`.
-    Methods raise `KubeError`."""
+    """Restores a backup into one cluster. `now` returns RFC 3339. `assigns_user` is true if the
+    platform chooses the pods' user, as OpenShift does. Methods raise `KubeError`."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
 
     async def record_wish(self, cluster: Cluster, known: Object) -> Object:
-        """Until the cluster has started, record in its identity whether it is to be restored.
-        Returns the identity."""
+        """Record in the identity ConfigMap whether the spec asks for a restore, and return the
+        ConfigMap. Changes nothing once the cluster has started."""
         data = known["data"]
         wish = None if cluster.spec.bootstrap.from_backup is None else names.RESTORE_PENDING
         if data.get(names.BOOTSTRAPPED) == "true" or data.get(names.RESTORE) == wish:
@@ -67,8 +68,8 @@ class Restorer:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Start and follow the Job. Returns the outcome with `status.restore`, and with a stall if
-        only a person can help."""
+        """Start and track the restore Job. Returns `outcome` with `status.restore` filled in, and
+        marked as stalled if the user must act."""
         if await self._begins_again(cluster, known, observed, outcome):
             sentence = "All volumes are empty, so the cluster starts again from its last backup."
             about = "ContextCluster", cluster.metadata
@@ -79,6 +80,7 @@ class Restorer:
             return replace(outcome, restore=await self._after(cluster, known))
         meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
         job = await self._kube.get("Job", meta.namespace, name)
+        # The result of a Job that was made for another cluster of this name must not count.
         if job is not None and _annotation(job, names.RESTORE_INTO) != known["metadata"]["uid"]:
             return await self._discard(cluster, job, outcome)
         state = None if job is None else await jobs.read_state(self._kube, job, self._now())
@@ -107,6 +109,7 @@ class Restorer:
                 return _with(outcome, PENDING, "The restore waits until all nodes have replicas.")
             await self._kube.create(wanted)
             return _with(outcome, RUNNING, "Restoring.")
+        # The user has changed the source or its Secrets, and a Job's template is immutable.
         if _annotation(job, names.RESTORE_FROM) != _annotation(wanted, names.RESTORE_FROM):
             return await self._discard(cluster, job, outcome)
         assert state is not None
@@ -122,8 +125,12 @@ class Restorer:
     async def _begins_again(
         self, cluster: Cluster, known: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
-        """Make the identity that of a new cluster if it has come back without its volumes, as from
-        Velero. If they vanish under a running cluster, they may still exist: a person decides."""
+        """Schedule a restore under a new cluster id if the resource was recreated without its
+        volumes, as by Velero. Returns whether it did so.
+
+        Volumes that vanish under a running cluster may still exist, so that case is left to the
+        user.
+        """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         if wished is None or not wished.optional or known["data"].get(names.SERVED_UID) == meta.uid:
             return False
@@ -131,7 +138,7 @@ class Restorer:
         if is_empty := rejection is not None and rejection.reason == "DataMissing":
             data = {names.BOOTSTRAPPED: "false", names.RESTORE: names.RESTORE_PENDING}
             data["clusterId"] = new_cluster_id()
-            # The Job of the first restore would pass for that of this one.
+            # An earlier restore's Job would be mistaken for the new one.
             await self._kube.delete("Job", meta.namespace, names.restore_job(meta.name))
         elif observed.view is not None:
             data = {names.SERVED_UID: meta.uid}
@@ -145,7 +152,7 @@ class Restorer:
     async def _cancel(
         self, cluster: Cluster, job: Object | None, admin: OperatorAdmin | None
     ) -> str:
-        """Take the next step to cancel the restore. Returns it as a sentence."""
+        """Take the next step in cancelling the restore, and return a status message."""
         meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
         if job is not None:
             await self._kube.delete("Job", meta.namespace, name, job["metadata"]["uid"])
@@ -162,7 +169,7 @@ class Restorer:
             return f"Cancelling the restore: {problem}"
         if any(is_running for _, is_running in shards):
             return "Cancelling the restore: its contexts are being removed."
-        # It may have been complete just before its Job was stopped.
+        # The restore may have completed just before its Job was stopped.
         await self._finish(cluster, {} if any(one for one, _ in shards) else {"phase": CANCELLED})
         return OPENING
 
@@ -170,7 +177,7 @@ class Restorer:
         await self._record(cluster, json.dumps({**fields, "finishedAt": self._now()}))
 
     async def _job(self, cluster: Cluster, known: Object, image: str) -> Object:
-        """The Job for the present spec. Raises `NoSource`."""
+        """Build the restore Job for the current spec. Raises `NoSource`."""
         meta = cluster.metadata
         source, name = await self._source(cluster)
         missing, entries = await jobs.read_needs(self._kube, meta.namespace, source)
@@ -185,7 +192,7 @@ class Restorer:
         return job
 
     async def _source(self, cluster: Cluster) -> tuple[Destination, str]:
-        """The destination and the name of the backup. Raises `NoSource`."""
+        """Return the location and name of the backup to restore. Raises `NoSource`."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         assert wished is not None
         if (source := backup_jobs.restore_source(cluster)) is not None:
@@ -204,12 +211,14 @@ class Restorer:
         if phase == COMPLETED:
             destination = msgspec.convert(backup.status["destination"], Destination)
             return destination, backup.status["backupName"]
+        # A pending backup of this same cluster would itself wait for the restore.
         if phase == FAILED or backup.spec.cluster_ref.name == meta.name:
             raise NoSource("BackupIncomplete", f"ContextBackup {name} is {phase}; name another.")
         raise NoSource("", f"The restore waits for ContextBackup {name}.")
 
     async def _after(self, cluster: Cluster, known: Object) -> Object:
-        """`status.restore` if no restore is pending, with an event when it changes."""
+        """Return `status.restore` for a cluster with no pending restore, and create an event if its
+        phase has changed."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         if recorded := known["data"].get(names.RESTORE):
             fields = {"phase": COMPLETED, **json.loads(recorded)}

@@ -1,4 +1,5 @@
-"""The clients' API keys from Secrets: the generated one and those of the user, which add up."""
+"""Reads the clients' API keys from two Secrets: the one that the operator generates, and the
+user's. The keys of both are valid."""
 
 import secrets
 from collections.abc import Collection, Sequence
@@ -13,9 +14,11 @@ from context_operator.resources.spec import Cluster
 async def read_keys(
     kube: KubeClient, cluster: Cluster, issued: Collection[str], *, has_begun: bool, news: list[str]
 ) -> list[str]:
-    """Their lines of the key file. Creates the generated key if it is missing, and adds a sentence
-    to `news` if that replaced one. `issued`: the ids that ContextKeys have. Raises `Unusable`,
-    `KubeError`."""
+    """Return the lines of the nodes' key file for the generated API key and the user's keys.
+
+    Creates the generated key if it is missing, and appends a warning to `news` if the cluster has
+    already started. `issued` holds the ids that ContextKeys use. Raises `Unusable`, `KubeError`.
+    """
     auth = cluster.spec.auth
     generated: dict[str, str] = {}
     ref = auth.api_keys_secret_ref
@@ -50,7 +53,8 @@ async def read_keys(
 def previous_keys(
     cluster: Cluster, file: Sequence[str], issued: Collection[str], operator_key: str
 ) -> list[str]:
-    """The lines of a key file that came from `read_keys`, without a retired generated key."""
+    """Return the client keys in the current key file, as a fallback while the user's Secret is
+    invalid. Leaves out ContextKeys, and the generated key if it was switched off."""
     retired = [] if cluster.spec.auth.generate_key else identity.client_lines("\n".join(file))
     return [
         line
@@ -62,7 +66,8 @@ def previous_keys(
 def revocations(
     before: Sequence[str], after: Sequence[str], issued: Collection[str], operator_key: str
 ) -> list[str]:
-    """A sentence for each key of clients that is valid in one key file, but not in the next."""
+    """Return a message for each client key that is valid in the key file `before`, but not in
+    `after`."""
     valid = {(key.id, key.hash) for key in map(identity.parse_line, after) if key.active}
     return [
         f"The API key {key.id} ({'ContextKey' if key.id in issued else 'name'} {key.name}) is"
@@ -73,8 +78,9 @@ def revocations(
 
 
 def _for_clients(file: Sequence[str], operator_key: str) -> Sequence[str]:
-    """The lines without those of `identity.with_operator`. The id of its last one varies."""
+    """Return the lines of a key file without the operator's own keys."""
     own = {identity.parse_line(line).id for line in identity.with_operator([], operator_key)}
+    # The last line is the probe key. Its id varies, so it is dropped by position.
     return [line for line in file[:-1] if identity.parse_line(line).id not in own]
 
 

@@ -22,8 +22,7 @@ from context_operator.resources.tls import Pair
 
 AUTHORITY_DAYS, CERTIFICATE_DAYS = 3650, 365
 CLOCKS_DIFFER = timedelta(minutes=10)
-"""How long before its creation a certificate becomes valid, for machines whose clocks are
-behind."""
+"""How far certificates are backdated, so that machines with slow clocks accept them."""
 
 PEM = re.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
@@ -34,15 +33,15 @@ class BadCertificate(Exception):
 
 
 def make_authority(name: str, now: datetime) -> Pair:
-    """Create an authority that signs certificates of nodes, but no further authorities (RFC 5280
-    §4.2.1.9, path length 0)."""
+    """Create a certificate authority (CA) that can sign the nodes' certificates, but no other CAs
+    (RFC 5280 §4.2.1.9, path length 0)."""
     return _authority(_name(name), ec.generate_private_key(ec.SECP256R1()), now)
 
 
 def renew_authority(authority: Pair, now: datetime) -> Pair:
-    """The authority with a new life if less than a third is left, else unchanged. It keeps name and
-    key, so clients that have the old certificate work until that expires. Raises `ValueError` or
-    `TypeError` if it is invalid."""
+    """Renew a CA certificate if less than a third of its lifetime is left, or else return it
+    unchanged. The name and key stay the same, so clients can use the old certificate until it
+    expires. Raises `ValueError` or `TypeError` if the CA is invalid."""
     found = _first(authority.certificate)
     if not _is_due(found, now):
         return authority
@@ -92,7 +91,8 @@ def is_good(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> 
 
 
 def check(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> None:
-    """Check that clients that trust these authorities accept a certificate under these names.
+    """Check that a client that trusts the CAs in `authority` would accept the certificate for all
+    `hosts`.
 
     Takes some milliseconds and writes temporary files. Raises `BadCertificate`.
     """
@@ -120,7 +120,7 @@ def _check_form(pair: Pair, authority: str, hosts: Iterable[str], now: datetime)
 
 
 def blocks(pem: str) -> list[str]:
-    """The certificates of a PEM text without duplicates, in order."""
+    """Split a PEM text into its certificates, in order and without duplicates."""
     return list(dict.fromkeys(PEM.findall(pem.replace("\r\n", "\n"))))
 
 
@@ -156,6 +156,7 @@ def _check_chain(certificate: str, authority: str) -> None:
             " verify the nodes."
         )
     last = chain[0]
+    # The loop is bounded, because certificates can sign each other in a cycle.
     for _ in range(len(chain) + 1):
         if any(_is_signed(last, one) for one in trusted):
             return
@@ -167,8 +168,9 @@ def _check_chain(certificate: str, authority: str) -> None:
 
 
 def _check_handshake(pair: Pair, authority: str) -> None:
-    """Connect a client to this certificate in memory. This finds all other reasons for which
-    OpenSSL rejects a certificate, before the nodes get it."""
+    """Test a certificate in an in-memory TLS handshake, to catch anything that OpenSSL rejects
+    before the nodes get it."""
+    # `load_cert_chain` reads only files.
     with tempfile.TemporaryDirectory() as folder:
         paths = {name: Path(folder) / name for name in ("crt", "key", "ca")}
         for path in paths.values():
@@ -179,6 +181,7 @@ def _check_handshake(pair: Pair, authority: str) -> None:
             server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             server.load_cert_chain(paths["crt"], paths["key"], password="")
             client = ssl.create_default_context(cafile=paths["ca"])
+            # `_check_form` has already checked the host names.
             client.check_hostname = False
             _meet(server, client)
         except (ssl.SSLError, ValueError) as error:

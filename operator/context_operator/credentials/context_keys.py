@@ -1,9 +1,11 @@
-"""Gives the keys of a cluster's ContextKeys first to its nodes, then to apps.
+"""Issues the API keys of ContextKey resources: first to the nodes, then to the apps' Secrets.
 
-The key file is made from the resources that exist. So a deleted resource loses its key without a
-finalizer, also if the operator was down at the time. A key's id is in the status before it is in
-the file. Secrets of other owners are never changed. A Secret without an owner is adopted if the
-resource has its hash: both were saved and created again.
+The nodes' key file is built from the resources that exist. So deleting a resource revokes its key
+without a finalizer, even if the operator was down at the time. A key's id is written to the status
+before it enters the file.
+
+Secrets of other owners are never changed. A Secret without an owner is adopted if the resource is
+annotated with its hash, which shows that both were restored from the same backup.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -30,9 +32,10 @@ READ_AGAIN_S = 30.0
 
 ACCEPTED = "AcceptedByAllNodes"
 STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused", "KeyInvalid", "KeyIdRefused")
-"""Reasons that only a person can solve."""
+"""The reasons that mark a ContextKey as `Stalled` at once, because the user must act."""
 KEY_MISSING = "KeySecretMissing"
-"""A stall only if it lasts: another controller may be about to write the Secret."""
+"""The reason for a missing `keySecretRef` Secret. It leads to `Stalled` only after a while, because
+another controller may be about to write the Secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,43 +44,44 @@ class Delivery:
 
     url: str
     trust: str
-    """The authorities as PEM; empty without TLS."""
+    """The CA certificates that apps should trust, as PEM. Empty without TLS."""
     late: Sequence[int]
-    """The pods that may lack the file."""
+    """The numbers of the pods that may not have the newest key file yet."""
     ready: Collection[int]
-    """The pods that get requests."""
+    """The numbers of the pods that are ready, and so receive requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Issued:
-    """A ContextKey during one reconcile."""
+    """The working state of one ContextKey during a reconcile."""
 
     key: ContextKey
     problem: Diagnosis | None
-    """Why its Secret cannot be written."""
+    """Why the ContextKey's Secret cannot be written, if there is a reason."""
     source_problem: Diagnosis | None = None
     """Why the key of `keySecretRef` is not used. The previous key stays."""
     plain: str = ""
     secret: Object | None = None
-    """The Secret of its name, of any owner."""
+    """The existing Secret with the name that the ContextKey asks for. It may have another owner."""
     hashes: dict[str, str] = field(default_factory=dict)
-    """By id, the hashes of its valid keys."""
+    """The hashes of the ContextKey's valid API keys, by key id."""
     lines: Sequence[str] = ()
     was_accepted: bool = False
-    """Whether all nodes have accepted its present lines."""
+    """Whether all nodes have already accepted the ContextKey's current keys and permissions."""
 
 
 class ContextKeyKeeper:
-    """Keeps the ContextKeys of one cluster. Each reconcile calls `lines`, then `publish`. Both
+    """Manages the ContextKeys of one cluster. Each reconcile calls `lines`, then `publish`. Both
     raise `KubeError`. `now` returns RFC 3339."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str]) -> None:
         self._kube, self._now = kube, now
         self._issued: list[_Issued] = []
         self._secrets: dict[tuple[str, str], tuple[Object, str]] = {}
-        """By a resource's uid and a Secret's name: the Secret, and when it was read."""
+        """A cache of Secrets and the time each was read, by ContextKey uid and Secret name."""
         self._holders: dict[str, str] = {}
-        """By key id: the name of its ContextKey; empty for the cluster's other keys."""
+        """Maps each key id in use to the name of its ContextKey, or to an empty string for other
+        keys."""
 
     @property
     def is_waiting(self) -> bool:
@@ -87,8 +91,9 @@ class ContextKeyKeeper:
     async def lines(
         self, cluster: Cluster, operator_key: str, before: Mapping[str, str], others: Sequence[str]
     ) -> list[str]:
-        """Their lines of the key file. `before` has their present lines by id, and `others` the
-        lines of the cluster's other keys. An invalid resource keeps the lines that it had."""
+        """Return the lines of the nodes' key file for all ContextKeys. `before` holds their current
+        lines by key id, and `others` the lines of all other keys. An invalid resource keeps its
+        current lines."""
         keys = await list_keys(self._kube, cluster.metadata.namespace, cluster.metadata.name)
         self._issued, now = [], self._now()
         self._secrets = {
@@ -104,16 +109,19 @@ class ContextKeyKeeper:
         return [line for one in self._issued for line in one.lines]
 
     def forget(self) -> None:
-        """In place of `lines`: the key file has none of them, so nothing is published."""
+        """Make the next `publish` do nothing. Call this instead of `lines` when the key file leaves
+        out all ContextKeys."""
         self._issued = []
 
     async def publish(self, cluster: Cluster, delivery: Delivery) -> None:
-        """Write the Secrets whose keys work on all nodes that get requests, and each status."""
+        """Write the Secret of each ContextKey whose key works on all ready nodes, and update every
+        ContextKey's status."""
         is_usable = bool(delivery.ready) and not set(delivery.ready) & set(delivery.late)
         for one in self._issued:
             key, state, now = one.key, one.problem, self._now()
             is_held = _entries(one.secret).get(API_KEY) == one.plain
             if state is None and (is_usable or is_held or one.was_accepted):
+                # An old key's grace period starts only now, when apps can read the new key.
                 previous = [
                     replace(old, replaced_at=old.replaced_at or now)
                     for old in key.status.previous_keys
@@ -131,6 +139,7 @@ class ContextKeyKeeper:
     ) -> _Issued:
         """Decide which keys of a resource are valid, and record that in its status."""
         secret, now = await self._read_secret(key, key.secret_name), self._now()
+        # A hash without a status means a restored resource, whose Secret may still be on its way.
         is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
         if secret is None and is_copy and recreation.is_recent(key.metadata, now):
             sentence = recreation.waiting_for(f"Secret {key.secret_name}", names.SECRET_HASH)
@@ -165,8 +174,8 @@ class ContextKeyKeeper:
     async def _given(
         self, key: ContextKey, published: Mapping[str, str]
     ) -> tuple[str, Diagnosis | None]:
-        """The key of `keySecretRef`, or why it cannot be used. `published` has the hashes of the
-        keys that apps have, by id."""
+        """Read the user's own API key from `keySecretRef`. Returns the key, or the reason why it
+        cannot be used. `published` holds the hashes of the keys that apps already have, by id."""
         if (ref := key.spec.key_secret_ref) is None:
             return "", None
         found = await self._read_secret(key, ref.name)
@@ -192,12 +201,14 @@ class ContextKeyKeeper:
             problem = _refused_id(key_id)
         else:
             return given, None
+        # Drop the cached Secret, so that the next reconcile sees the user's correction.
         self._secrets.pop((key.metadata.uid, ref.name), None)
         stays = " The previous key stays in use." if key.status.key_id else ""
         return "", Diagnosis(problem.reason, problem.sentence + stays)
 
     def _is_free(self, key: ContextKey, key_id: str) -> bool:
-        """Whether a resource may use an id. Nodes refuse a key file that has one twice."""
+        """Return whether a ContextKey may use a key id. Nodes reject a key file with duplicate
+        ids."""
         name = key.metadata.name
         return self._holders.get(key_id, name) == name and not identity.is_reserved(key_id)
 
@@ -227,7 +238,7 @@ class ContextKeyKeeper:
     async def _write_secret(
         self, cluster: Cluster, one: _Issued, record: context_key.Record, delivery: Delivery
     ) -> Diagnosis | None:
-        """Returns why the Secret was not written."""
+        """Create or update a ContextKey's Secret. Returns the reason if that fails."""
         key, held = one.key, _entries(one.secret)
         wanted = {
             URL: delivery.url,
@@ -265,7 +276,8 @@ class ContextKeyKeeper:
         return None
 
     async def _annotate(self, key: ContextKey, secret_hash: str) -> Diagnosis | None:
-        """Give the resource the hash of its Secret. Returns why Kubernetes refuses that."""
+        """Annotate a ContextKey with the hash of its Secret. Returns the reason if Kubernetes
+        rejects that."""
         meta = key.metadata
         if meta.annotations.get(names.SECRET_HASH) != secret_hash:
             body = {"metadata": {"uid": meta.uid, "annotations": {names.SECRET_HASH: secret_hash}}}
@@ -281,7 +293,8 @@ class ContextKeyKeeper:
 
 
 async def list_keys(kube: KubeClient, namespace: str | None, cluster: str = "") -> list[ContextKey]:
-    """The ContextKeys of a cluster, or of all. Raises `KubeError`."""
+    """List the ContextKeys of a cluster, or of all clusters if `cluster` is empty. Raises
+    `KubeError`."""
     found: list[Object] = []
     with suppress_missing():  # the CRD is not installed
         found = await kube.list(KIND, namespace)
@@ -302,8 +315,8 @@ async def list_keys(kube: KubeClient, namespace: str | None, cluster: str = "") 
 async def report_orphans(
     kube: KubeClient, namespace: str | None, clusters: Collection[tuple[str, str]], now: str
 ) -> None:
-    """Report in the status of keys that their cluster is not among `clusters`, which are pairs of
-    namespace and name. Raises `KubeError`."""
+    """Report `ClusterNotFound` on each ContextKey whose cluster does not exist. `clusters` holds
+    the namespace and name of each existing cluster. Raises `KubeError`."""
     for key in await list_keys(kube, namespace):
         home, cluster = key.metadata.namespace, key.spec.cluster_ref.name
         if (home, cluster) not in clusters:
@@ -313,8 +326,8 @@ async def report_orphans(
 
 
 async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
-    """Report in the status of new and changed keys that their cluster takes no changes. Raises
-    `KubeError`."""
+    """Report on new and changed ContextKeys that their cluster cannot accept keys at the moment.
+    Raises `KubeError`."""
     meta = cluster.metadata
     why = "is paused" if cluster.spec.paused else "takes no keys now; see its status"
     state = Diagnosis("ClusterNotReady", f"ContextCluster {meta.name} {why}.")
@@ -324,7 +337,7 @@ async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
 
 
 def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagnosis | None:
-    """Why the key cannot have the Secret of its name."""
+    """Return why a ContextKey may not write the Secret that it names, or None if it may."""
     name, ref = key.secret_name, key.spec.key_secret_ref
     if ref is not None and ref.name == name:
         sentence = f"Secret {name} is that of spec.keySecretRef; set another spec.secretName."
@@ -362,11 +375,12 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
 def _published(
     key: ContextKey, secret: Object | None, held: str
 ) -> tuple[context_key.KeyStatus, dict[str, str]]:
-    """The status, recovered from the key's Secret if that was restored, and by id the hashes of the
-    keys that the Secret vouches for. `held` is the key in it."""
+    """Return a ContextKey's status, and the key hashes that its Secret records, by id. If a restore
+    has lost the status, it is rebuilt from the Secret. `held` is the API key in the Secret."""
     status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
     if secret is None or (record := context_key.read_record(key, secret)) is None:
         return status, {}
+    # Anyone who may create Secrets could forge a record, so it must match the resource's hash.
     if context_key.secret_hash(record, held) != trusted:
         return status, {}
     if not status.key_id or not _owns(key, secret):
@@ -426,7 +440,7 @@ def _with_state(
 async def _write_status(
     kube: KubeClient, key: ContextKey, status: context_key.KeyStatus
 ) -> ContextKey:
-    """Returns the resource with this status."""
+    """Write a ContextKey's status if it has changed, and return the updated resource."""
     if status != key.status:
         meta, body = key.metadata, {"status": msgspec.to_builtins(status)}
         with suppress_missing():

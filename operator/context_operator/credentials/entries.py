@@ -10,8 +10,8 @@ class Unusable(Exception):
 
 
 def entries(secret: Object | None) -> dict[str, str]:
-    """The entries of a Secret as text; none if it is missing. Raises `Unusable` if one is not
-    text."""
+    """Decode the entries of a Secret as text. A missing Secret has no entries. Raises `Unusable` if
+    an entry is not text."""
     if secret is None:
         return {}
     try:

@@ -25,8 +25,8 @@ from context_operator.resources.triggers import record_request
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """The operator's credentials for the nodes: its key, and the authorities of their certificates
-    (PEM; empty without TLS)."""
+    """What the operator needs to call the nodes: its API key, and the CA certificates to trust
+    (PEM, empty without TLS)."""
 
     operator_key: str
     trust: str = ""
@@ -34,37 +34,38 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """The result of `CredentialKeeper.keep`."""
+    """The state of a cluster's credentials after the operator has updated them."""
 
     known: Known
     errors: list[str]
-    """Problems with the user's input, as sentences. The previous values then stay in use."""
+    """Error messages about invalid credentials from the user. The previous values stay in use."""
     news: list[str]
-    """Changes that users must know of, as sentences."""
+    """Warnings for the user that a missing API key was generated again."""
     revoked: list[str]
-    """A sentence for each API key that has just left the key file."""
+    """A message for each API key that has just been revoked."""
     pending: list[str]
-    """Changes that the nodes get step by step, as sentences."""
+    """Messages about changes that are still being rolled out to the nodes, such as a new CA."""
     files: str
-    """A hash that changes with the files that pods mount."""
+    """A hash of the credential files that pods mount."""
     probe: str
-    """An API key that nodes accept only with the newest key file; empty without one."""
+    """An API key that only the newest key file contains, which shows whether a node has loaded that
+    file. Empty if there is no such key."""
     lacks_certificate: bool = False
     """Whether TLS for clients cannot be switched on yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class _KeyFile:
-    """The nodes' key file."""
+    """The file that lists the API keys that nodes accept, one hashed key per line."""
 
     lines: list[str]
     issued: dict[str, str]
-    """By id, those lines that belong to ContextKeys."""
+    """The lines of the key file that belong to ContextKeys, by key id."""
 
 
 class CredentialKeeper:
-    """Keeps a cluster's credentials. `apply` applies an object. `crash` is called between two
-    effects, where tests end the process."""
+    """Manages a cluster's credentials. `apply` applies a Kubernetes object. `crash` is a hook with
+    which tests end the process between two writes."""
 
     def __init__(
         self,
@@ -80,9 +81,12 @@ class CredentialKeeper:
     async def keep(
         self, cluster: Cluster, *, has_begun: bool, is_plain: bool, is_restoring: bool
     ) -> Kept:
-        """Create and update all credentials. `is_plain`: the cluster runs, and no pod has TLS for
-        clients. While it `is_restoring`, the nodes get no keys of apps. Raises `Unusable` if some
-        are invalid and pods cannot run without them."""
+        """Create or update all credentials. Raises `Unusable` if pods need a credential that is
+        invalid.
+
+        `is_plain` means that the cluster is running without TLS for clients. While `is_restoring`,
+        the apps' keys are withheld from the nodes.
+        """
         operator_key = await self._secret(cluster, has_begun)
         if cluster.spec.gateway is not None:
             await self._gateway_secret(cluster)
@@ -92,6 +96,7 @@ class CredentialKeeper:
         lacks_certificate = False
 
         async def tolerate(problem: Unusable, secret: Callable[[str], str]) -> None:
+            # Pods can go on with the previous certificate, but cannot start without any.
             if await self._get("Secret", cluster, secret(cluster.metadata.name)) is None:
                 raise problem
             errors.append(str(problem))
@@ -140,12 +145,14 @@ class CredentialKeeper:
         )
 
     async def read(self, cluster: Cluster) -> Known:
-        """The current credentials for the nodes. Changes nothing."""
+        """Read the credentials with which the operator calls the nodes, without changing
+        anything."""
         secret = await self._get("Secret", cluster, names.secrets(cluster.metadata.name))
         return Known(entries(secret).get("operator-key", ""), await self._trust(cluster))
 
     async def _trust(self, cluster: Cluster) -> str:
-        """Does not depend on `spec.tls`, because pods keep TLS until their restart."""
+        """Read the CA certificates that verify the nodes. This ignores `spec.tls`, because pods
+        keep serving TLS until they restart."""
         name = cluster.metadata.name
         found = await self._get("ConfigMap", cluster, names.authority(name))
         if found is None or not names.is_ours(found, name):
@@ -155,8 +162,9 @@ class CredentialKeeper:
     # --- secrets and keys ---------------------------------------------------------------------
 
     async def _secret(self, cluster: Cluster, has_begun: bool) -> str:
-        """The operator's key, created if it is missing. The nodes' secret is created only for a
-        cluster that has not started: running nodes would reject nodes with another secret."""
+        """Return the operator's API key, and create it if it is missing. Also creates the nodes'
+        shared secret, but only for a new cluster, because running nodes would reject a different
+        one."""
         meta = cluster.metadata
         name = names.secrets(meta.name)
         found = await self._get("Secret", cluster, name)
@@ -185,18 +193,19 @@ class CredentialKeeper:
         return entries(await self._get("Secret", cluster, name)).get("operator-key", "")
 
     async def _gateway_secret(self, cluster: Cluster) -> None:
-        """Add the gateways' secret if it is missing. They never get that of the nodes."""
+        """Create the gateways' shared secret if it is missing. Gateways never get the nodes'
+        secret."""
         name = names.secrets(cluster.metadata.name)
         if names.GATEWAY_SECRET not in entries(await self._get("Secret", cluster, name)):
             body = {"stringData": {names.GATEWAY_SECRET: secrets.token_hex(32)}}
             await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
 
     async def rotate_secret(self, cluster: Cluster, accepted: Collection[tuple[str, ...]]) -> str:
-        """Take the next step of a rotation of the nodes' secret, if the user has asked for one.
+        """Take the next step in rotating the nodes' shared secret, if the user has asked for that.
         Returns a description of the step, or an empty string.
 
-        `accepted`: for each member, the names of the secrets that it accepts; empty for one that
-        does not respond.
+        `accepted` holds, for each node, the fingerprints of the secrets that it accepts. They are
+        empty for a node that does not respond.
         """
         wish = cluster.metadata.annotations.get(names.ROTATE_SECRET)
         if not accepted:
@@ -239,8 +248,8 @@ class CredentialKeeper:
         before: _KeyFile,
         news: list[str],
     ) -> list[str]:
-        """Replace the key file `before`. Returns problems as sentences. An invalid Secret
-        of the user delays no ContextKey, and no revocation of one."""
+        """Rebuild the nodes' key file, and return error messages. ContextKeys are issued and
+        revoked even while the user's Secret of API keys is invalid."""
         errors = []
         try:
             lines = await read_keys(
@@ -266,7 +275,8 @@ class CredentialKeeper:
         return errors
 
     async def _key_file(self, cluster: Cluster) -> _KeyFile:
-        """It is empty if its Secret is missing, foreign or damaged."""
+        """Read the nodes' current key file. The result is empty if its Secret is missing, damaged
+        or not the operator's."""
         name = cluster.metadata.name
         found = await self._get("Secret", cluster, names.keys(name))
         if found is None or not names.is_ours(found, name):

@@ -12,7 +12,8 @@ from context_operator.resources.spec import Cluster
 
 
 async def missing_secrets(kube: KubeClient, cluster: Cluster) -> list[str]:
-    """A sentence for each missing Secret or entry. Raises `KubeError`."""
+    """Return an error message for each Secret or entry that the spec names but that does not exist.
+    Raises `KubeError`."""
     problems = []
     for field, name, entry in _references(cluster):
         found = await kube.get("Secret", cluster.metadata.namespace, name)
@@ -25,7 +26,7 @@ async def missing_secrets(kube: KubeClient, cluster: Cluster) -> list[str]:
 
 
 def _references(cluster: Cluster) -> Iterator[tuple[str, str, str]]:
-    """The field, the Secret's name, and the entry if a certain one is needed."""
+    """Yield the spec's references to Secrets as (field path, Secret name, required entry or "")."""
     spec = cluster.spec
     for field, service in (
         ("archive.postgres", spec.archive.postgres),

@@ -1,7 +1,7 @@
-"""Keeps the two certificates of a cluster's nodes: one for other nodes, and one for clients.
+"""Manages the nodes' two TLS certificates: one for connections between nodes, and one for clients.
 
-They have separate authorities, so no change of `spec.tls` affects a connection between nodes. A new
-authority is trusted before any node shows a certificate of it, and the old one until no node does.
+They have separate certificate authorities (CAs), so changing `spec.tls` never affects connections
+between nodes. A new CA is trusted before any node uses it, and the old CA until no node does.
 """
 
 from collections.abc import Awaitable, Callable
@@ -23,7 +23,8 @@ minute, and nodes check them every second."""
 
 
 PEERS_AGAIN = timedelta(seconds=30)
-"""Time after which the certificate for other nodes is checked again. No spec changes it."""
+"""How often the certificate for connections between nodes is checked. Changes of the spec do not
+affect that certificate."""
 
 CHECK_AGAIN = timedelta(minutes=10)
 """Time after which a valid certificate is checked again, because it can expire."""
@@ -31,8 +32,8 @@ CHECK_AGAIN = timedelta(minutes=10)
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What nodes mount: a certificate with its key, and the trusted authorities. `since` is the
-    time of the last change (RFC 3339)."""
+    """The TLS files that nodes mount: a certificate with its key, and the trusted CAs. `since` is
+    the time of their last change (RFC 3339)."""
 
     pair: Pair
     trust: str
@@ -40,7 +41,8 @@ class Shown:
 
 
 class TlsKeeper:
-    """Keeps a cluster's certificates. The arguments are those of `CredentialKeeper`."""
+    """Creates, checks and renews a cluster's certificates. Takes the same arguments as
+    `CredentialKeeper`."""
 
     def __init__(
         self,
@@ -51,12 +53,15 @@ class TlsKeeper:
     ) -> None:
         self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
         self._passed: tuple[object, datetime] | None = None
-        """The last valid certificate of the user, its authority, and the time of the check."""
+        """The user's certificate that last passed validation, with its CA and hosts, and the time
+        of that check."""
         self._peers_kept: tuple[str, datetime] | None = None
-        """The uid of the cluster, and the time of the last `keep_for_peers`."""
+        """The cluster's uid, and when the certificate for connections between nodes was last
+        checked."""
 
     async def keep_for_peers(self, cluster: Cluster) -> None:
-        """Create or renew the certificate for other nodes. Raises `Unusable`, `Foreign`."""
+        """Create or renew the certificate for connections between nodes. Raises `Unusable`,
+        `Foreign`."""
         name, now = cluster.metadata.name, datetime.fromisoformat(self._now())
         uid, last = cluster.metadata.uid, self._peers_kept
         if last is not None and last[0] == uid and abs(now - last[1]) < PEERS_AGAIN:
@@ -69,9 +74,12 @@ class TlsKeeper:
         self._peers_kept = uid, now
 
     async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
-        """Create or renew the certificate of `spec.tls`. Returns a sentence while the nodes must
-        still show the previous one. That is not necessary unless it `is_in_use`. Raises `Unusable`,
-        `Foreign`."""
+        """Create or renew the certificate that nodes present to clients. Raises `Unusable`,
+        `Foreign`.
+
+        If TLS `is_in_use`, a new CA is introduced gradually, and a status message is returned until
+        the nodes switch to it.
+        """
         name, now = names.tls(cluster.metadata.name), datetime.fromisoformat(self._now())
         shown = parse_tls_secret(await self._get("Secret", cluster, name))
         pair, authority = await self._given(cluster, shown, now, is_in_use)
@@ -95,7 +103,7 @@ class TlsKeeper:
     async def _given(
         self, cluster: Cluster, shown: Shown | None, now: datetime, is_in_use: bool
     ) -> tuple[Pair, str]:
-        """The certificate that nodes should use, and its authority."""
+        """Return the certificate that `spec.tls` asks for, and its CA certificates."""
         if cluster.spec.tls.mode == "SelfSigned":
             signer = names.authority_key(cluster.metadata.name)
             return await self._self_signed(cluster, signer, tls.hosts(cluster), shown, now)
@@ -130,7 +138,8 @@ class TlsKeeper:
     async def _self_signed(
         self, cluster: Cluster, name: str, hosts: list[str], shown: Shown | None, now: datetime
     ) -> tuple[Pair, str]:
-        """A certificate for `hosts` of the authority in Secret `name`, and that authority."""
+        """Return a certificate for `hosts`, and the certificate of the CA in Secret `name` that
+        signed it. Creates or renews both as needed."""
         found = await self._get("Secret", cluster, name)
         if found is None:
             made = certificates.make_authority(name, now)
@@ -176,11 +185,11 @@ class TlsKeeper:
 
 
 def rotate(shown: Shown | None, pair: Pair, authority: str, now: datetime) -> Shown:
-    """The next step from the mounted certificate to `pair`, signed by `authority`, that breaks no
-    connection between nodes.
+    """Return the TLS files for the next step of a rotation to the certificate `pair`, which the CA
+    `authority` has signed.
 
-    First all nodes trust both authorities, then they use the new certificate, then they trust only
-    the new authority. A renewal by the same authority is one step.
+    So that no connection breaks, nodes first trust both CAs, then use the new certificate, and
+    finally trust only the new CA. A renewal by the same CA takes one step.
     """
     at = f"{now:%Y-%m-%dT%H:%M:%SZ}"
     if shown is None:
@@ -195,7 +204,7 @@ def rotate(shown: Shown | None, pair: Pair, authority: str, now: datetime) -> Sh
 
 
 def parse_tls_secret(secret: Object | None) -> Shown | None:
-    """The contents of a Secret made by `tls.secret`; None if it is missing or incomplete."""
+    """Parse the TLS Secret that pods mount. Returns None if it is missing or incomplete."""
     if secret is None:
         return None
     held = entries(secret)

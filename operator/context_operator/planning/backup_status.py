@@ -1,4 +1,5 @@
-"""The status of a ContextBackup, and what its cluster's status says of all of them. Pure."""
+"""Computes the status of a ContextBackup, and the summary of all backups in the cluster's
+status."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -14,9 +15,10 @@ from context_operator.resources.spec import Backup, Cluster, Object
 
 PENDING, RUNNING, COMPLETED, FAILED = "Pending", "Running", "Completed", "Failed"
 PRUNE_FAILED = "PruneFailed"
-"""Reason of a complete backup after which the retention could not be applied."""
+"""The status reason when a backup succeeded, but deleting older backups failed."""
 FILES_CORRUPT = "FilesCorrupt"
-"""Reason of a stored backup that lacks files, because they were corrupt in the cluster."""
+"""The status reason when a backup was stored without some files, because they are corrupt in the
+cluster."""
 
 
 def phase(backup: Backup) -> str:
@@ -29,19 +31,19 @@ def has_ended(backup: Backup) -> bool:
 
 
 def ready(backup: Backup) -> Object:
-    """The condition Ready; empty before the first status."""
+    """Return a backup's `Ready` condition, or {} if it has no status yet."""
     return next((one for one in backup.status.get("conditions", ()) if one["type"] == "Ready"), {})
 
 
 def stored_name(backup: Backup) -> str:
-    """The name in the destination. It has the time of creation, because a later resource may have
-    the same name."""
+    """Return the name under which a backup is stored. It includes the creation time, because a
+    later ContextBackup may reuse the resource's name."""
     created = datetime.fromisoformat(backup.metadata.creation_timestamp)
     return f"{backup.metadata.name}-{created:%Y%m%d-%H%M%S}"
 
 
 def build_status(backup: Backup, to_phase: str, reason: str, sentence: str, now: str) -> Object:
-    """The fields that every change of the status sets."""
+    """Build the phase, conditions and other common fields of a ContextBackup's status."""
     generation, has_failed = backup.metadata.generation, to_phase == FAILED
     found = [
         ("Ready", to_phase == COMPLETED, reason, sentence),
@@ -56,7 +58,7 @@ def build_status(backup: Backup, to_phase: str, reason: str, sentence: str, now:
 
 
 def result_fields(result: Object) -> Object:
-    """The fields of a status for the JSON of `contextstore backup create` or `restore`."""
+    """Convert the JSON output of `contextstore backup create` or `restore` to status fields."""
     fields = {
         "backupName": result.get("name"),
         "contexts": result.get("contexts"),
@@ -66,7 +68,8 @@ def result_fields(result: Object) -> Object:
 
 
 def stored_fields(result: Object) -> Object:
-    """As `result_fields`, with the times and sizes of a new backup."""
+    """Convert the JSON output of `contextstore backup create` to status fields, including times and
+    sizes."""
     if "bytes" not in result:
         return {}
     return {
@@ -80,8 +83,8 @@ def stored_fields(result: Object) -> Object:
 
 
 def pruned(backups: Sequence[Backup], removed: Sequence[str]) -> list[Backup]:
-    """The complete backups that are gone if `prune` has removed these: they and the older ones of
-    the same cluster and destination. `backups` has the oldest first."""
+    """Return the completed ContextBackups whose data has been pruned: those named in `removed`, and
+    all older ones of the same cluster and destination. `backups` must be sorted oldest first."""
     gone: list[Backup] = []
     series: list[object] = []
     for backup in reversed([one for one in backups if phase(one) == COMPLETED]):
@@ -93,19 +96,21 @@ def pruned(backups: Sequence[Backup], removed: Sequence[str]) -> list[Backup]:
 
 
 def contents(result: Object) -> str:
-    """`3 contexts and 20 messages`."""
+    """Describe what a backup contains, such as `3 contexts and 20 messages`."""
     if "contexts" not in result:
         return "all contexts"
     return " and ".join(wording.count(result[f"{one}s"], one) for one in ("context", "message"))
 
 
 def to_seconds(time: str) -> str:
-    """A time in UTC as Kubernetes writes it, so that times compare as text."""
+    """Truncate a UTC timestamp to whole seconds, as Kubernetes does, so that timestamps can be
+    compared as strings."""
     return f"{datetime.fromisoformat(time):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def erasure_fields(state: job_state.JobState, created_at: str, destination: str) -> Object:
-    """The fields of `status.backup` for a Job that saves erasures; none until it has ended."""
+    """Convert the result of a Job that records erased data at the backup destination to fields of
+    `status.backup`. Returns {} while the Job is unfinished."""
     tried = {"erasuresTriedAt": created_at}
     match state:
         case job_state.Succeeded({"other_clusters": others}):
@@ -123,11 +128,13 @@ def erasure_fields(state: job_state.JobState, created_at: str, destination: str)
 def summarize(
     cluster: Cluster, backups: Sequence[Backup], observed: Observed, erasures: Object
 ) -> BackupSummary:
-    """`status.backup` and the condition BackupHealthy.
+    """Compute a cluster's `status.backup` and its `BackupHealthy` condition.
 
-    `backups`: those of this cluster id. The nodes also know of backups by hand. Deleting a resource
-    changes nothing here. `erasures` are new `erasure_fields`.
+    `backups` are the ContextBackups with this cluster's id, and `erasures` comes from
+    `erasure_fields`. Backups made with the command line count too, because the nodes report them.
+    Deleting a ContextBackup does not change the summary.
     """
+    # A cluster that has started over under a new id must not claim its predecessor's backups.
     is_same = observed.cluster_id in ("", cluster.status.get("clusterId"))
     earlier = cluster.status.get("backup") if is_same else None
     fields: Object = {**(earlier or {}), **erasures}
@@ -187,7 +194,8 @@ def _condition(
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
-    """Whether a restore has ended, and the next one would not take the newest backup in `where`."""
+    """Return whether, after a finished restore, `bootstrap.fromBackup` points to something other
+    than the newest backup in the destination `where`."""
     wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
     if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):
         return False

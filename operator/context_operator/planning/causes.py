@@ -24,30 +24,33 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 SLOW_S = 600.0
-"""Time in which a machine is added or restarted, or a slow driver creates a volume."""
+"""How long to allow for slow infrastructure, such as adding or restarting a machine or creating a
+volume."""
 
 CHANGES = ("Bootstrap", "ScaleUp", "RollingUpdate")
-"""Operations that start pods with which the spec was not tried yet."""
+"""The operations that start pods with an untested spec. A pod that fails during one probably fails
+because of the spec."""
 
 MACHINE_COMING = ("TriggeredScaleUp", "Nominated")
-"""Events of a pod for which Cluster Autoscaler or Karpenter adds a machine."""
+"""The pod events which show that Cluster Autoscaler or Karpenter is adding a machine."""
 
 IMAGE_ERRORS = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull")
 
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What Kubernetes says outside the status of pods and claims."""
+    """Events and dry-run errors that help to explain why pods are not running."""
 
     rejections: Mapping[int, str] = field(default_factory=dict)
-    """By ordinal: why the API server refuses a missing pod or its claim."""
+    """Why the API server refuses to create a missing pod or its volume claim, by pod number."""
     events: Mapping[str, Sequence[Object]] = field(default_factory=dict)
-    """By the uid of a pod or claim: its events, oldest first."""
+    """The events of each pod or volume claim by its uid, oldest first."""
 
 
 def suspects(desired: Desired, observed: Observed) -> list[int]:
-    """The ordinals of wanted pods that are missing or not ready. A pod that is about to be replaced
-    says nothing about the present spec, nor does one on a lost machine."""
+    """Return the numbers of the pods to investigate, which are missing or not ready. Pods that are
+    about to be replaced or are on a lost machine are left out, because they say nothing about the
+    current spec."""
     if observed.is_hibernating:
         return []
     pods = {pod.ordinal: pod for pod in observed.pods}
@@ -65,7 +68,8 @@ def suspects(desired: Desired, observed: Observed) -> list[int]:
 
 
 class Causes:
-    """The causes in one reconcile. `pods` are the Kubernetes objects; `now` is RFC 3339."""
+    """Diagnoses why pods are not running, from the objects that one reconcile has read. `now` is
+    RFC 3339."""
 
     def __init__(
         self,
@@ -81,7 +85,7 @@ class Causes:
         self._is_changing = (cluster.status.get("operation") or {}).get("type") in CHANGES
 
     def find(self, desired: Desired, observed: Observed) -> Cause | None:
-        """The cause that needs a person soonest."""
+        """Return the most urgent reason why a pod is not running, or None if no reason is known."""
         pods = {pod.ordinal: pod for pod in observed.pods}
         found = (
             self._missing(ordinal)
@@ -153,7 +157,8 @@ class Causes:
         return self._stuck(pod, found, subject)
 
     def _crash(self, pod: str, container: Object) -> Cause | None:
-        """The same cause while a container ends, waits and starts again."""
+        """Diagnose a crashing container. The reason stays the same through the cycle of exit,
+        back-off and restart."""
         state = container.get("state") or {}
         ended = state.get("terminated") or (container.get("lastState") or {}).get("terminated")
         waits = (state.get("waiting") or {}).get("reason", "CrashLoopBackOff")
@@ -161,6 +166,7 @@ class Causes:
             return None
         ran_s = age_s(ended.get("startedAt") or "", ended.get("finishedAt") or "")
         runs_s = age_s((state.get("running") or {}).get("startedAt", ""), self._now)
+        # A container that has clearly outlived its previous run has probably recovered.
         is_loop = (
             container.get("restartCount", 0) > 1
             and runs_s < 2 * min(ran_s, START_S) + SCHEDULE_S
@@ -182,7 +188,7 @@ class Causes:
         )
 
     def _stuck(self, pod: Pod, found: Object, subject: str) -> Cause | None:
-        """A pod whose status names no error."""
+        """Diagnose a pod from its events, for when its status shows no error."""
         name, events = found["metadata"]["name"], self._evidence.events.get(pod.uid) or [{}]
         advice = f"See `kubectl describe pod {name}`."
         if (found.get("status") or {}).get("phase") == "Pending":
@@ -200,6 +206,7 @@ class Causes:
         return None
 
     def _said(self, uid: str, *reasons: str) -> str:
-        """The message of an object's newest event with one of these reasons."""
+        """Return the message of an object's newest event with one of these reasons, or an empty
+        string."""
         events = reversed(self._evidence.events.get(uid, ()))
         return next((one.get("message", "") for one in events if one.get("reason") in reasons), "")

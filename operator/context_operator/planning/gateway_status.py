@@ -1,4 +1,4 @@
-"""What the gateway adds to a cluster's status: its condition, and its share in `Ready`."""
+"""Computes the `GatewayHealthy` condition, and the gateway's effect on the cluster's `Ready`."""
 
 from context_operator.planning.health import find_condition, is_settled
 from context_operator.planning.service_health import GATEWAY, RUNBOOK
@@ -9,7 +9,7 @@ from context_operator.resources.spec import Cluster
 
 
 def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, str]:
-    """Status, reason and message of `GatewayHealthy`."""
+    """Return the status, reason and message of the `GatewayHealthy` condition."""
     if cluster.spec.gateway is None:
         return None, "NotConfigured", "There is no gateway: spec.gateway is not set."
     if not _is_wanted(cluster):
@@ -20,6 +20,7 @@ def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, 
         return False if has_run or state.ready else None, *found
     if not state.upstream_problems:
         return None, "NoResponse", f"No pod of {_deployment(cluster)} reports its state."
+    # Healthy pods report an empty string, so `max` finds a problem if there is any.
     if problem := max(state.upstream_problems):
         problem = problem.replace("URL of --upstream", "URL in spec.gateway.upstream")
         return False, "UpstreamFailing", f"{problem} Runbook: {RUNBOOK}#{GATEWAY_SECTION}"
@@ -27,8 +28,8 @@ def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, 
 
 
 def lack(cluster: Cluster, state: GatewayState) -> Diagnosis | None:
-    """Why the gateway keeps the cluster from being ready. The model's server does not count, and a
-    ready cluster stays so while an autoscaler or a drain replaces some pods."""
+    """Return why the gateway keeps the cluster from being `Ready`, or None. A failing model server
+    does not count, nor does an autoscaler or a drain that replaces some pods of a ready cluster."""
     if not _is_wanted(cluster):
         return None
     if (found := _outage(cluster, state)) is not None:

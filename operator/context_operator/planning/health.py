@@ -1,7 +1,8 @@
-"""Assesses a reconcile: finds faults of the cluster, and changes of the spec that are not done yet.
+"""Decides whether a cluster is degraded or stalled, and which changes of its spec are still
+pending.
 
-A restart, an election or a planned move is no fault while it takes no longer than usual. A cluster
-that was ready stays ready through gaps of some seconds that no client may notice.
+A restart, an election or a planned move is not a fault unless it takes unusually long. A ready
+cluster stays ready through gaps of a few seconds.
 """
 
 from context_operator.planning import wording
@@ -12,24 +13,25 @@ from context_operator.planning.steps import HIBERNATED, RESUME, Diagnosis, Recon
 from context_operator.resources.spec import Cluster
 
 GRACE_S = 10.0
-"""Time for which nodes may be silent, shards without a leader, or requests refused, before it
-counts."""
+"""How long unresponsive nodes, leaderless shards or failed requests are tolerated before the status
+reports a fault."""
 
 RECOVERY_S = 300.0
 """Normal time for pods to start, and for replicas to catch up after that."""
 
 RECOVERING = "Recovering"
-"""Reason of `Degraded` after a fault, until nothing is lacking."""
+"""The reason of the `Degraded` condition between the end of a fault and full health."""
 
 ENDING = ("ForeignVolumes", "DataMissing")
-"""Rejections after which the cluster cannot serve before the user acts."""
+"""The reasons which mean that the cluster cannot serve at all until the user acts."""
 
 STALLING = (*ENDING, "RebalanceDisabled")
-"""Rejections that last until the user acts."""
+"""The reasons for a blocked change that mark the cluster as `Stalled`, because the user must
+act."""
 
 
 def is_settled(cluster: Cluster) -> bool:
-    """Whether the cluster already was ready with its present specification."""
+    """Return whether the cluster's status already reports `Ready` for the current spec."""
     ready = find_condition(cluster, "Ready")
     return (
         ready.get("status") == "True"
@@ -43,7 +45,8 @@ def was_available(cluster: Cluster) -> bool:
 
 
 def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
-    """What only a person can solve: the first reason, with the sentences of all."""
+    """Combine all problems that need the user into one diagnosis, with the first reason and all
+    messages. Returns None if there are none."""
     rejection, volumes = outcome.decision.rejection, outcome.volumes
     declared = (
         rejection if rejection is not None and rejection.reason in STALLING else None,
@@ -58,7 +61,8 @@ def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
 
 
 def fault(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Diagnosis | None:
-    """What is wrong, with its cause if that is known; None if everything is as planned."""
+    """Return why the cluster is degraded, including the cause if it is known, or None if it is not
+    degraded."""
     found, cause = _symptom(cluster, observed, outcome), outcome.cause
     if cause is None:
         return found
@@ -78,6 +82,8 @@ def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) ->
             RECOVERING,
         )
         is_expected = _is_expected(lack, cluster, observed, outcome)
+        # Once degraded, a cluster stays so until it has fully recovered, so the condition does not
+        # flap.
         if is_recovering or not is_expected:
             # The loss first, then the reason why it is not repaired.
             sentence = f"{lack.sentence} {outcome.error}".strip()
@@ -91,7 +97,8 @@ def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) ->
 def _is_expected(
     lack: Diagnosis, cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
 ) -> bool:
-    """Whether it is only a restart, an election or a move within its normal time."""
+    """Return whether the problem `lack` is only a restart, an election or a replica move that is
+    within its normal time."""
     if lack.reason == "DiskFull" or any(
         not (pod.is_ready or pod.is_restarting) for pod in observed.pods
     ):
@@ -106,7 +113,8 @@ def _is_expected(
 def pending(
     cluster: Cluster, desired: Desired, observed: Observed, outcome: ReconcileOutcome
 ) -> Diagnosis | None:
-    """The first part of the spec that the cluster does not have yet; None if it has all."""
+    """Describe the first part of the spec that has not taken effect yet, or return None if all of
+    it has."""
     decision, settled, size = outcome.decision, is_settled(cluster), observed.set_replicas or 0
     if outcome.error and not settled:
         return Diagnosis("NotReconciled", outcome.error)
@@ -148,6 +156,6 @@ def moves_left(outcome: ReconcileOutcome) -> str:
 
 
 def find_condition(cluster: Cluster, kind: str) -> dict[str, object]:
-    """A condition of the last reconcile; empty before the first one."""
+    """Return the condition of this type from the cluster's stored status, or {} if it is absent."""
     conditions = cluster.status.get("conditions") or []
     return next((one for one in conditions if one.get("type") == kind), {})

@@ -1,4 +1,4 @@
-"""The state of a Job of `resources/backup_jobs.py`, from the Job and its pods. Pure."""
+"""Derives the state of a backup or restore Job from its Kubernetes objects, without I/O."""
 
 import json
 import re
@@ -10,7 +10,7 @@ from context_operator.resources.backup_jobs import CONTAINER
 from context_operator.resources.spec import Object
 
 FINAL_EXIT = 2
-"""Exit code of a command that would fail again."""
+"""The exit code with which a backup command says that retrying will not help."""
 CAUSE_CHARS_MAX = 600
 
 
@@ -31,7 +31,8 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class Succeeded:
-    """`result`: the command's JSON. `removed`: the newest of the backups that `prune` removed."""
+    """The Job has succeeded. `result` is the command's JSON output, and `removed` names the newest
+    of the backups that were pruned afterwards."""
 
     result: Object
     removed: tuple[str, ...] = ()
@@ -50,7 +51,7 @@ JobState = Active | Blocked | Succeeded | Failed
 
 
 def job_state(job: Object, pods: Sequence[Object], now: str) -> JobState:
-    """`pods` are the Job's own; `now` is RFC 3339."""
+    """Derive the state of a Job from its status and its pods. `now` is RFC 3339."""
     pods = sorted(pods, key=lambda pod: pod["metadata"]["creationTimestamp"])
     # The container counts, not the pod: an injected sidecar may keep the pod running.
     ends = [end for pod in pods if (end := _container_state(pod).get("terminated"))]
@@ -72,8 +73,8 @@ def job_state(job: Object, pods: Sequence[Object], now: str) -> JobState:
 
 
 def is_working(pod: Object, now: str) -> bool:
-    """Whether the pod's command may be running. The pod of a dead machine stays terminating, and
-    does not count."""
+    """Return whether a Job's pod may still be running its command. A pod that is stuck terminating
+    on a dead machine does not count."""
     is_overdue = age_s(pod["metadata"].get("deletionTimestamp", now), now) >= STOP_LATE_S
     return "running" in _container_state(pod) and not is_overdue
 
@@ -101,7 +102,7 @@ def _waiting(job: Object, pods: Sequence[Object], now: str) -> Blocked | None:
     for one in said:
         if one.get("reason") and one["reason"] not in NORMAL_WAITS:
             return Blocked(f"{one['reason']}: {one.get('message', '')[:CAUSE_CHARS_MAX]}", waited_s)
-    # A large image and a volume of another machine look alike.
+    # A slow image pull looks the same as a volume that is stuck on another machine, so wait longer.
     if waited_s < 10 * SCHEDULE_S:
         return None
     cause = f"The pod does not start. See: kubectl describe pod {pod['metadata']['name']}"
@@ -126,7 +127,7 @@ def _succeeded(message: str) -> Succeeded:
 
 
 def _cause(end: Object) -> str:
-    """The command's error, without the progress lines before it."""
+    """Extract the error message of a terminated container, without the progress lines before it."""
     log: str = end.get("message", "").strip()
     _, mark, error = f"\n{log}".rpartition("\nError: ")
     if mark:

@@ -24,7 +24,8 @@ LOST, MAJORITY = "MachineLost", "MachineMajority"
 def with_lost_machines(
     fault: Diagnosis | None, cluster: Cluster, desired: Desired, observed: Observed
 ) -> Diagnosis | None:
-    """The fault, with the lost machines that cause it."""
+    """Extend the description of a fault with the lost machines that cause it, and the progress of
+    the repair."""
     view, stranded = observed.view, stranded_members(observed)
     if fault is None or view is None or not stranded:
         return fault
@@ -60,7 +61,8 @@ def _repair_progress(
 
 
 def condition(cluster: Cluster, observed: Observed) -> tuple[bool | None, str, str]:
-    """Status, reason and message of `KIND`. `Ready` does not depend on it."""
+    """Return the status, reason and message of the `SurvivesMachineLoss` condition. It does not
+    affect `Ready`."""
     view = observed.view
     if view is None:
         return None, "NoResponse", "No node reports the state of the cluster."
@@ -83,7 +85,8 @@ def condition(cluster: Cluster, observed: Observed) -> tuple[bool | None, str, s
 
 
 def _majorities(view: ClusterView) -> Counter[str]:
-    """By machine: the number of shards that would survive the loss of a node, but not of it."""
+    """Count, for each machine, the shards that would lose their quorum if it failed. Shards with
+    fewer than three voters are ignored."""
     machines = {node.number: node.machine for node in view.nodes}
     found: Counter[str] = Counter()
     for shard in view.shards:

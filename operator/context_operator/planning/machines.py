@@ -36,7 +36,7 @@ from context_operator.resources.names import REPLACE
 
 
 def repair(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
-    """The next step that restores the replicas of lost nodes."""
+    """Return the next step in replacing the replicas of lost nodes, or None if there is none."""
     repaired = repaired_nodes(view, desired.repair_after_s)
     if lost := [n for n in view.nodes if n.number in repaired and holds_replicas(view, n.number)]:
         names = ", ".join(f"{n.name} on {n.machine}" if n.machine else n.name for n in lost)
@@ -51,9 +51,10 @@ def repair(desired: Desired, observed: Observed, view: ClusterView) -> Decision 
 
 
 def needs_machine(desired: Desired, observed: Observed) -> int | None:
-    """The ordinal of a pod of a lost machine that should start on a free one, without its volume.
+    """Return the number of a pod whose machine is lost, and which should restart elsewhere with an
+    empty volume.
 
-    Only while nothing else is wrong or under way, and every shard has a leader.
+    Returns None while anything else is wrong or under way, or a shard has no leader.
     """
     view, after_s = observed.view, desired.repair_after_s
     if view is None or not desired.replaces_volumes or desired.replace is not None:
@@ -79,8 +80,8 @@ def needs_machine(desired: Desired, observed: Observed) -> int | None:
 
 
 def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
-    """Whether the shard does not need this member: it has a leader, and a majority is caught up
-    without the member. A live member also waits for all other voters."""
+    """Return whether a shard can lose node `number`: the shard has a leader, and an up-to-date
+    majority without that node. If the node is still alive, all other voters must be up to date."""
     voters = [one for one in shard.replicas if one.is_voter]
     if all(one.node != number for one in voters):
         # No voter is known if all are unreachable, so the member may be one.
@@ -94,8 +95,8 @@ def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
 
 
 def release_surplus(observed: Observed) -> Decision | None:
-    """Delete a scaled-down pod whose lost machine cannot confirm its end. Its member was removed,
-    so the cluster refuses it if it still runs."""
+    """Plan to force-delete a scaled-down pod that is stuck on a lost machine. This is safe because
+    its node was removed, so the cluster rejects it if it still runs."""
     members = members_by_ordinal(observed)
     for pod in observed.pods:
         is_surplus = pod.ordinal >= (observed.set_replicas or 0) and pod.ordinal not in members
@@ -107,9 +108,9 @@ def release_surplus(observed: Observed) -> Decision | None:
 
 
 def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
-    """The highest pod of the machine that would get a majority by the scale-down to
-    `desired.replicas`. None if there is none, or if the pods that leave do not prevent it
-    either."""
+    """Return a pod that must change machines before a scale-down, because its machine would
+    otherwise hold a majority of the replicas. Returns None if no machine would, or if the machines
+    that become free would not help."""
     machines = {
         ordinal: node.machine or node.name
         for ordinal, node in members_by_ordinal(observed).items()
@@ -127,14 +128,15 @@ def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
 
 
 def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
-    """The `crowded_pod`, unless it has started during this scale-down already."""
+    """Return the pod that must change machines before a scale-down, unless it has already been
+    restarted for that purpose."""
     pod = crowded_pod(desired, observed)
     return pod if pod and desired.rolls and pod.staying != str(desired.replicas) else None
 
 
 def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
-    """The next step that lets a crowded pod take the machine of a pod that leaves. It is drained
-    first, because that machine has replicas of the same shards."""
+    """Return the next step in moving a pod from a crowded machine to one that the scale-down frees.
+    The pod is drained first, because the new machine holds replicas of the same shards."""
     pod = crowded_pod(desired, observed)
     if pod is None:
         return None

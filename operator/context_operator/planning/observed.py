@@ -23,10 +23,10 @@ START_S = 300.0
 """Normal time for the start of a pod. A node with much data reads its log first."""
 
 SCHEDULE_S = 30.0
-"""Normal time until a machine takes a pod. Before that, its volume is created."""
+"""Normal time for a pod to be scheduled, including the creation of its volume."""
 
 STOP_LATE_S = 10.0
-"""Time after the end of a pod's grace period at which it should be gone."""
+"""How long a terminating pod may outlast its grace period before its machine counts as lost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,14 +38,15 @@ class Desired:
     restart_hash: str
     mode: str = "Auto"
     rolls: bool = True
-    """Whether pods are restarted for a change."""
+    """Whether the operator restarts pods to apply changed settings."""
     paused: bool = False
     replace: int | None = None
-    """The ordinal of a pod whose volume is to be given up; -1 if the wish names no pod."""
+    """The number of the pod whose volume should be replaced, or -1 if the annotation that asks for
+    this is invalid."""
     repair_after_s: float = 0.0
     """Time after which the replicas of an unreachable node are replaced; 0: never."""
     replaces_volumes: bool = False
-    """Whether a repair may give up the volume of a pod."""
+    """Whether an automatic repair may delete a lost pod's volume."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,26 +62,26 @@ class Pod:
     state: str = ""
     cluster_id: str = ""
     configured_cluster_id: str = ""
-    """The id that the identity had when the pod started."""
+    """The cluster id that the pod was configured with when it started."""
     error: str = ""
     """Kubernetes' reason why the pod does not run; empty if nothing is wrong."""
     is_restarting: bool = False
-    """Whether it starts or stops, within the normal time for that."""
+    """Whether the pod is starting or stopping, and has not taken unusually long."""
     is_tls: bool = False
-    """Whether it serves clients with TLS."""
+    """Whether the pod serves clients over TLS."""
     is_machine_lost: bool = False
-    """Whether its machine no longer reports to Kubernetes."""
+    """Whether the pod's machine has stopped reporting to Kubernetes."""
     is_volume_stranded: bool = False
-    """Whether it cannot be scheduled because no machine that reaches its volume is left."""
+    """Whether the pod cannot be scheduled because no remaining machine can reach its volume."""
     staying: str = ""
-    """Its annotation `names.STAYING`."""
+    """The target size of the scale-down during which the pod was created, or an empty string."""
     image: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """The observed state. `set_replicas` is None without a StatefulSet, `view` without a response
-    of a node."""
+    """The state of a cluster as Kubernetes and the nodes report it. `set_replicas` is None if there
+    is no StatefulSet, and `view` is None if no node responded."""
 
     cluster_id: str
     is_bootstrapped: bool
@@ -88,14 +89,15 @@ class Observed:
     pods: tuple[Pod, ...]
     view: ClusterView | None
     ordinals: Mapping[int, int]
-    """By member number: the ordinal of its pod, for members named after pods of this set."""
+    """Maps node numbers to pod numbers, for the nodes that are named after pods of this
+    StatefulSet."""
     kept: int = 0
-    """Number of pods that would use every existing volume and pod. Known only without a
-    StatefulSet, or while hibernation has scaled it to 0."""
+    """How many pods to start so that all existing data is used again. Set only while the
+    StatefulSet is missing or hibernating."""
     has_free_machine: bool = False
-    """Whether `machine_probe.py` has found one."""
+    """Whether a probe pod has found a free machine that could run a node."""
     set_hash: str = ""
-    """The restart hash that the StatefulSet gives new pods."""
+    """The hash of the settings in the StatefulSet's current pod template."""
     is_restoring: bool = False
     """Whether the restore of `spec.bootstrap.fromBackup` is not complete yet."""
     is_hibernating: bool = False
@@ -103,7 +105,7 @@ class Observed:
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
-    """The wanted state."""
+    """Extract the state that the user wants from a cluster's spec."""
     spec = cluster.spec
     return Desired(
         replicas=spec.replicas,
@@ -119,9 +121,9 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
 
 
 def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
-    """The cluster with the last request of each kind for a restart: by its own annotation, and by
-    `kubectl rollout restart`. A request still counts after it is removed or set back to an earlier
-    value, or the pods would restart again."""
+    """Return the cluster, annotated with the latest restart requests from its `restartedAt`
+    annotation and from `kubectl rollout restart`. A request is remembered after it is removed or
+    reverted, because otherwise the pods would restart again."""
     if stateful_set is None:
         return cluster
     held = stateful_set["metadata"].get("annotations") or {}
@@ -147,7 +149,8 @@ def build_observed(
     view: ClusterView | None,
     now: str,
 ) -> Observed:
-    """The observed state. `now` is RFC 3339."""
+    """Combine Kubernetes objects and the nodes' responses into the planner's input. `now` is RFC
+    3339."""
     data = identity.get("data") or {}
     members = (
         ()
@@ -178,7 +181,7 @@ def build_observed(
 def parse_pod(
     cluster: str, pod: Object, self_views: Mapping[int, SelfView] = {}, now: str = ""
 ) -> Pod | None:
-    """A pod of the cluster's StatefulSet; None for any other pod."""
+    """Parse a pod of the cluster's StatefulSet. Returns None for any other pod."""
     meta, status = pod["metadata"], pod.get("status") or {}
     ordinal = names.parse_ordinal(cluster, meta["name"])
     if ordinal is None:
@@ -211,14 +214,15 @@ def _is_machine_lost(meta: Object, conditions: Mapping[str, Object], now: str) -
     is_ready, has_run = (
         conditions.get(kind, {}).get("status") == "True" for kind in ("Ready", "ContainersReady")
     )
-    # Kubernetes leaves the last report of the containers. `deletionTimestamp` is the end of the
-    # grace period.
+    # When a machine stops reporting, Kubernetes clears Ready but leaves ContainersReady as it was.
+    # `deletionTimestamp` is the end of the grace period.
     is_overdue = age_s(meta.get("deletionTimestamp", now), now) >= STOP_LATE_S
     return (has_run and not is_ready) or is_overdue
 
 
 def _is_volume_stranded(conditions: Mapping[str, Object]) -> bool:
-    """Only the scheduler's message says it. A cordoned or full machine is not lost."""
+    """Return whether the scheduler's message says that no machine can reach a pod's volume. A
+    machine that is only cordoned or full does not count as lost."""
     said = conditions.get("PodScheduled", {}).get("message", "")
     return any(one in said for one in VOLUME_ELSEWHERE) and not any(
         one in said for one in MACHINE_BUSY
@@ -245,7 +249,7 @@ def _is_restarting(
 
 
 def age_s(since: str, now: str) -> float:
-    """Seconds between two times in RFC 3339; 0 if one is missing."""
+    """Return the seconds between two RFC 3339 timestamps, or 0 if either is missing."""
     try:
         return (datetime.fromisoformat(now) - datetime.fromisoformat(since)).total_seconds()
     except ValueError:
@@ -275,7 +279,7 @@ def _error(status: Object, conditions: Mapping[str, Object]) -> str:
 
 
 def pod_addresses(cluster: str, pods: Iterable[Object]) -> dict[int, str]:
-    """The URLs of the pods by ordinal, those of ready pods first."""
+    """Return the URL of each pod by its number, with ready pods first."""
     found: list[tuple[bool, int, str]] = []
     for pod in pods:
         state = parse_pod(cluster, pod)
@@ -293,7 +297,8 @@ def has_tls(meta: Object) -> bool:
 
 
 def serves_plain(stateful_set: Object | None, pods: Iterable[Object]) -> bool:
-    """Whether the cluster has a StatefulSet, and neither that nor a pod has TLS for clients."""
+    """Return whether the cluster runs without TLS for clients: its StatefulSet exists, and neither
+    the template nor any pod uses TLS."""
     return stateful_set is not None and not any(
         has_tls(one["metadata"]) for one in (stateful_set["spec"]["template"], *pods)
     )
@@ -307,30 +312,34 @@ def offers_tls(cluster: Cluster, observed: Observed) -> bool:
 
 
 def working_image(observed: Observed, wanted: str) -> str:
-    """The image of a ready pod, preferably the wanted one, which may not exist."""
+    """Choose an image that is known to run: `wanted`, unless the ready pods all use another. The
+    wanted image may not exist."""
     images = [pod.image for pod in observed.pods if pod.is_ready and pod.image]
     return images[0] if images and wanted not in images else wanted
 
 
 def without_tls(cluster: Cluster) -> Cluster:
-    """The cluster without TLS for clients."""
+    """Return a copy of the cluster with TLS for clients switched off."""
     return replace(cluster, spec=replace(cluster.spec, tls=TlsSpec()))
 
 
 def choose_image(cluster: Cluster, pinned: str, operator_image: str) -> str:
-    """The image that the nodes should run. `pinned` is that for a spec without one: the operator's
-    image when it was first needed. So neither a newer operator nor an earlier spec changes it."""
+    """Choose the nodes' image: `spec.image`, else `spec.version`, else `pinned`. `pinned` is the
+    default that was recorded when the cluster first needed one, so a newer operator does not change
+    it."""
     if cluster.spec.image is not None:
         return cluster.spec.image
     if cluster.spec.version is not None:
         repository = operator_image.partition("@")[0]
+        # Split at the last slash first, because a registry's port also follows a colon.
         registry, slash, last = repository.rpartition("/")
         return f"{registry}{slash}{last.partition(':')[0]}:{cluster.spec.version}"
     return pinned or operator_image
 
 
 def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:
-    """The member of each pod by ordinal; of several with one name the newest."""
+    """Map each pod's number to its node. If several nodes have the pod's name, as after a volume
+    was replaced, the newest wins."""
     nodes = observed.view.nodes if observed.view is not None else []
     return {
         observed.ordinals[node.number]: node
@@ -340,12 +349,12 @@ def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:
 
 
 def holds_replicas(view: ClusterView, number: int) -> bool:
-    """Whether a member has a replica of any shard, including the system group."""
+    """Return whether a node has a replica of any shard, including the system shard."""
     return any(one.node == number for shard in view.shards for one in shard.replicas)
 
 
 def stranded_members(observed: Observed) -> dict[int, NodeView]:
-    """By ordinal: the members that do not respond because their machine is lost."""
+    """Return the nodes that do not respond because their machine is lost, by pod number."""
     members = members_by_ordinal(observed)
     return {
         pod.ordinal: node
@@ -357,8 +366,9 @@ def stranded_members(observed: Observed) -> dict[int, NodeView]:
 
 
 def vacated(observed: Observed) -> set[int]:
-    """The ordinals of stranded members without replicas. No step waits for their pods. A pod that
-    fails for another reason is never among them, so bad settings reach no further pod."""
+    """Return the numbers of the pods on lost machines that no longer hold replicas. No step waits
+    for these pods. A pod that fails for any other reason still blocks a rollout, so bad settings do
+    not spread."""
     view = observed.view
     return {
         ordinal
@@ -368,8 +378,8 @@ def vacated(observed: Observed) -> set[int]:
 
 
 def is_complete(observed: Observed) -> bool:
-    """Whether a pod may be stopped: every pod is ready and every member responds, unless it is
-    `vacated`, and every shard has a leader and all its replicas."""
+    """Return whether the cluster is healthy enough to stop a pod: all pods and nodes are ready, and
+    every shard has a leader and all its replicas. Lost pods that hold no replicas are ignored."""
     view, size, excused = observed.view, observed.set_replicas, vacated(observed)
     pods = [pod for pod in observed.pods if pod.ordinal < (size or 0)]
     return (

@@ -33,14 +33,14 @@ from context_operator.planning.steps import (
 
 
 def plan(desired: Desired, observed: Observed) -> Decision:
-    """The next step."""
+    """Choose the next safe step from the observed state towards the desired state."""
     decision = _decide(desired, observed)
     if decision.operation == "RollingUpdate" and observed.set_hash not in (
         "",
         desired.restart_hash,
     ):
-        # The pod would return as it was. If Kubernetes refuses the template, it would do so for
-        # ever.
+        # A pod that is deleted now would come back with the old settings. If Kubernetes rejects the
+        # new template, this would repeat forever.
         sentence = "Waiting for the StatefulSet to have the new settings."
         return replace(decision, step=Wait(), sentence=sentence)
     return decision
@@ -66,6 +66,8 @@ def _decide(desired: Desired, observed: Observed) -> Decision:
             max(desired.replicas, observed.kept) if observed.is_bootstrapped else desired.replicas
         )
         return Decision(SetReplicas(replicas), "Bootstrap", sentence="Creating pods.")
+    # This comes before the checks below, because bad settings may be the reason why no node
+    # responds.
     if (broken := _broken(desired, observed)) is not None:
         return broken
     if not observed.is_bootstrapped:
@@ -76,8 +78,8 @@ def _decide(desired: Desired, observed: Observed) -> Decision:
 
 
 def may_lose(observed: Observed) -> int:
-    """Number of pods that may be evicted now: one while all members are up and all shards complete,
-    else none."""
+    """Return how many pods may be evicted now: one if all nodes and shards are healthy, otherwise
+    none."""
     return int(
         observed.is_bootstrapped
         and is_complete(observed)
@@ -155,8 +157,9 @@ def _bootstrap(desired: Desired, observed: Observed) -> Decision:
 
 
 def _can_resize(desired: Desired, observed: Observed, pods: Mapping[int, Pod]) -> bool:
-    """Whether the number of pods can change before the start. Adding pods is always safe. Removing
-    some is safe only while pod 0 waits: it is the one that starts the cluster."""
+    """Return whether the number of pods may change before the cluster is bootstrapped. Adding pods
+    is always safe. Removing pods is safe only while pod 0, which bootstraps the cluster, is still
+    waiting."""
     return desired.replicas > (observed.set_replicas or 0) or (
         0 in pods and pods[0].state == "waiting"
     )

@@ -37,14 +37,15 @@ round trips."""
 
 
 class RunningCluster:
-    """A cluster as its nodes report it (`view`), and the wanted one."""
+    """Plans the next step for a running cluster, by comparing the nodes' report (`view`) with the
+    desired state."""
 
     def __init__(self, desired: Desired, observed: Observed, view: ClusterView) -> None:
         self._desired, self._observed, self._view = desired, observed, view
         self._pods = {pod.ordinal: pod for pod in observed.pods}
         self._size = observed.set_replicas or 0
         self._held = {node.number: 0 for node in view.nodes}
-        """Number of replicas, by member."""
+        """The number of replicas on each node, by node number."""
         for shard in view.shards:
             for one in shard.replicas:
                 self._held[one.node] = self._held.get(one.node, 0) + 1
@@ -53,8 +54,10 @@ class RunningCluster:
         self._remark = ""
 
     def decide(self) -> Decision:
-        """The next step. A change that is refused does not stop the others: the decision has the
-        first possible step, and the first rejection."""
+        """Choose the next step. A blocked change does not hold up the others: the decision contains
+        the first possible step, and the reason for the first blocked change."""
+        # In order of priority. Steps that add pods or restore replicas come before scaling down and
+        # restarts, which need healthy shards.
         attempts = (
             self._grow,
             self._factor,
@@ -156,8 +159,8 @@ class RunningCluster:
         return Decision(step, "Replace", name, f"Deleting the volume of {name}.")
 
     def _superseded(self) -> Decision | None:
-        """Replace members whose volume is gone: another member has their name, or their pod was
-        removed."""
+        """Plan to drain and remove the nodes whose volume is gone, because a newer node has their
+        name or their pod was scaled away."""
         gone = [node for node in self._view.nodes if self._is_gone(node)]
         has_left = all(self._observed.ordinals[node.number] >= self._size for node in gone)
         operation = "ScaleDown" if has_left else "Replace"
@@ -349,8 +352,9 @@ class RunningCluster:
         )
 
     def _is_stuck(self, pod: Pod) -> bool:
-        """Whether a pod has outdated settings with which no pod is ready, and no shard needs it.
-        The update would wait for it for ever, for example if only a sidecar fails."""
+        """Return whether an unready pod should be restarted out of turn: no pod is ready with its
+        outdated settings, and no shard needs it. Otherwise the rolling update would wait for it
+        forever, for example when only a sidecar fails."""
         member = self._current.get(pod.ordinal)
         return (
             pod.restart_hash != self._desired.restart_hash
@@ -375,8 +379,9 @@ class RunningCluster:
         )
 
     def _transfers(self, ordinal: int) -> tuple[tuple[int, int], ...]:
-        """New leaders for the shards that a pod leads: replicas that are caught up, preferably on
-        pods with the current settings, then on the nodes with the fewest leaders."""
+        """Choose new leaders for the shards that a pod leads, as (shard, node) pairs. Among
+        up-to-date voters, prefer pods that are already updated, then nodes that lead the fewest
+        shards."""
         member = self._current.get(ordinal)
         if member is None:
             return ()

@@ -11,22 +11,24 @@ from context_operator.planning.steps import Diagnosis
 from context_operator.resources.spec import FACTOR_DEFAULT_MAX, Cluster
 
 KEEPS_FACTOR = "ReplicationFactor"
-"""Reason of `ScaleAllowed` and `Stalled` while a cluster has more nodes than `replicas`."""
+"""The condition reason when a cluster keeps more nodes than `spec.replicas` to preserve its
+replication factor."""
 
 
 def keep_factor(
     cluster: Cluster, desired: Desired, observed: Observed
 ) -> tuple[Cluster, Desired, Diagnosis | None]:
-    """The cluster and its wanted state with the nodes that the present replication factor needs,
-    and the reason if these are more than `replicas`.
+    """Keep a scale-down from lowering the replication factor. Returns the cluster and desired
+    state, with `replicas` raised if necessary, and an explanation if it was raised.
 
-    Only `shards.replicationFactor` lowers the factor. The shards show which one they have, so a
-    scale-up whose pods never ran can be undone.
+    Only `shards.replicationFactor` lowers the factor. The current factor is read from the shards,
+    so a scale-up whose pods never ran can be undone.
     """
     factor = FACTOR_DEFAULT_MAX
     if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:
         return cluster, desired, None
     if observed.view is None:
+        # No node responds, so the last decision stands.
         is_kept = find_condition(cluster, "ScaleAllowed").get("reason") == KEEPS_FACTOR
     else:
         is_kept = _is_replicated(observed.view)
@@ -42,10 +44,12 @@ def keep_factor(
 
 
 def smallest_size(desired: Desired, observed: Observed) -> int:
-    """The smallest number of pods, from the wanted one up, to which the cluster can shrink now.
+    """Return the smallest number of pods to which the cluster can shrink now, but no fewer than
+    desired.
 
-    Pods that leave need not run. Enough of the others must, to hold all replicas of a shard. One
-    that cannot run may need the room of a pod that leaves; one that only restarts is waited for.
+    Enough of the remaining pods must be running to hold all replicas of a shard. The scale-down
+    waits for a remaining pod that is restarting, but not for one that cannot run, because that pod
+    may need the resources that become free.
     """
     size = observed.set_replicas or 0
     pods = {pod.ordinal: pod for pod in observed.pods}

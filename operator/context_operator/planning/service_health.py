@@ -1,6 +1,6 @@
-"""The conditions of the outside services, from the nodes' reports about them. Pure.
+"""Computes the status conditions of external services, such as Postgres, from the nodes' reports.
 
-A node without a report counts neither as healthy nor as unhealthy.
+A node without a report counts as neither healthy nor unhealthy.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,24 +17,25 @@ RUNBOOK = "docs/operating/troubleshooting.md"
 GATEWAY = "GatewayHealthy"
 
 FRESH_S = 30.0
-"""Age up to which a message only waits for the next copy."""
+"""The archive lag that counts as normal, because messages are copied to Postgres in batches."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wording:
-    """How the status speaks of a service."""
+    """The texts that the cluster's status uses for one external service."""
 
     kind: str
-    """The type of its condition."""
+    """The type of the service's condition, such as `ArchiveHealthy`."""
     is_configured: Callable[[Cluster], bool]
     unset: str
-    """The message if it is not configured."""
+    """The message for when the service is not configured."""
     works: str
-    """The message while it is healthy."""
+    """The message for when the service is healthy."""
     effect: str
-    """What its failure means for apps."""
+    """A sentence on what a failure of the service means for apps."""
     reasons: Mapping[str, str] = field(default_factory=dict)
-    """The condition's reason by a node's cause, where `to_reason` would not give it."""
+    """Maps the failure causes that nodes report to condition reasons, where the default conversion
+    does not fit."""
 
 
 SERVICES = {
@@ -84,12 +85,13 @@ _REASONS = {"": "Working", "login": "LoginRefused", "key": "KeyMissing", "status
 
 
 def conditions(cluster: Cluster, observed: Observed) -> list[tuple[str, bool | None, str, str]]:
-    """Type, status, reason and message of the condition of each service."""
+    """Return the type, status, reason and message of each external service's condition."""
     return [(SERVICES[one].kind, *_condition(one, cluster, observed)) for one in SERVICES]
 
 
 def fault(cluster: Cluster, observed: Observed) -> Diagnosis | None:
-    """A failure that degrades the cluster. Only without the bucket do reads of windows fail."""
+    """Return the failure of an external service that degrades the cluster, if any. Only the bucket
+    for files counts, because windows can be read without the other services."""
     is_healthy, _, message = _condition(OutsideService.FILES, cluster, observed)
     return Diagnosis("FilesUnavailable", message) if is_healthy is False else None
 
@@ -126,7 +128,8 @@ def _condition(
 
 
 def to_reason(service: OutsideService, cause: str) -> str:
-    """The condition's reason for a node's cause, in CamelCase as Kubernetes requires."""
+    """Convert a failure cause that a node reports to a condition reason, in CamelCase as Kubernetes
+    requires."""
     return (
         {**_REASONS, **SERVICES[service].reasons}.get(cause)
         or "".join(word.capitalize() for word in cause.split("_") if word.isalnum())
@@ -135,7 +138,7 @@ def to_reason(service: OutsideService, cause: str) -> str:
 
 
 def coarse_lag(archive: ArchiveView) -> str:
-    """The backlog of the archive, in words that rarely change."""
+    """Describe the archive's backlog in rounded figures, so that the status rarely changes."""
     if archive.lag_s <= FRESH_S and not archive.is_late:
         return f"No message has been pending for more than {FRESH_S:g} seconds."
     count, size = _coarse(archive.lag_messages), bytes_text(_coarse(archive.lag_bytes))
@@ -151,7 +154,7 @@ def _coarse(number: int) -> int:
 
 
 def _coarse_age(seconds: float) -> str:
-    """The age as a text that changes only a few times an hour."""
+    """Describe an age roughly, so that the text changes only a few times an hour."""
     steps = (
         (60, "some seconds"),
         (300, "more than a minute"),
@@ -170,8 +173,7 @@ def _coarse_age(seconds: float) -> str:
 
 
 class Transitions:
-    """Finds when a service becomes healthy and when it ceases to be. An unknown state is
-    skipped."""
+    """Detects when an external service fails or recovers. Unknown states are ignored."""
 
     def __init__(self) -> None:
         self._was: dict[str, bool] = {}
@@ -179,8 +181,9 @@ class Transitions:
     def events(
         self, before: Sequence[Object], now: Sequence[Object]
     ) -> Iterator[tuple[str, str, str]]:
-        """An event (type, reason, sentence) for each transition. `before` are the conditions in
-        the status: the operator may have been restarted after it reported a failure."""
+        """Yield an event (type, reason, message) for each service that has failed or recovered.
+        `before` holds the stored conditions, so that a restarted operator does not report a failure
+        twice."""
         for kind in (*[words.kind for words in SERVICES.values()], GATEWAY):
             was = self._was.setdefault(kind, _known(before, kind, True))
             is_healthy = self._was[kind] = _known(now, kind, was)

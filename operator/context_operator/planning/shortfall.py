@@ -1,4 +1,4 @@
-"""What a cluster lacks at the moment, for its status and for rejections."""
+"""Finds what keeps a cluster from full health, such as unready pods or shards without a leader."""
 
 from collections.abc import Collection
 
@@ -13,16 +13,17 @@ QUORUM_RUNBOOK = "docs/operating/troubleshooting.md#shards-have-lost-their-quoru
 DISK_RUNBOOK = f"docs/operating/troubleshooting.md#{RUNBOOK[NodeCondition.DISK_FULL]}"
 
 SILENCE = frozenset({"NoResponse", "QuorumLost", "NodesUnreachable", "NoLeader"})
-"""Reasons that often last only for seconds: a leader is elected, or a node is too busy to respond
-in time."""
+"""The health problems that often last only seconds, during an election or while a node is too busy
+to respond."""
 
 LACKS = SILENCE | {"DiskFull", "PodsNotReady", "UnderReplicated", "CatchingUp"}
-"""All reasons."""
+"""All the reasons that `find_shortfall` can give for an unhealthy cluster."""
 
 
 def find_shortfall(observed: Observed) -> Diagnosis | None:
-    """The worst shortfall. None if every pod is ready, every node responds, and every shard has a
-    leader and all its replicas. Before the start of a cluster, only pods that cannot run count."""
+    """Return the cluster's worst health problem. Returns None if every pod is ready, every node
+    responds, and every shard has a leader and all its replicas. Before bootstrap, only pods that
+    cannot run count."""
     if observed.is_hibernating:
         return None
     errors = [pod for pod in observed.pods if pod.error]

@@ -29,7 +29,7 @@ from context_operator.resources.spec import Cluster, Object
 def build_status(
     cluster: Cluster, desired: Desired, observed: Observed, outcome: ReconcileOutcome, now: str
 ) -> Object:
-    """The complete `status`. `now` is RFC 3339 in UTC."""
+    """Build the complete `status` of a ContextCluster. `now` is RFC 3339 in UTC."""
     meta, view = cluster.metadata, observed.view
     pods = [pod for pod in observed.pods if not pod.is_deleting]
     ready = sum(pod.is_ready for pod in pods)
@@ -86,6 +86,7 @@ def build_status(
         status["restore"] = outcome.restore or None
     if observed.is_hibernating:
         status |= {"members": None, "shards": None}
+    # Without a view these fields are left out, so they keep their last known values.
     if view is not None:
         members = [node for node in view.nodes if node.number in observed.ordinals]
         status["version"] = ", ".join(sorted({node.version for node in members if node.version}))
@@ -135,8 +136,9 @@ def _member(node: NodeView) -> Object:
 def _operation(
     cluster: Cluster, outcome: ReconcileOutcome, pending: Diagnosis | None, now: str
 ) -> Object | None:
-    """The current operation. It lasts until the cluster is ready, with the restarts and moves that
-    follow from it."""
+    """Build `status.operation`, or return None if the cluster is idle. An operation such as a
+    scale-up lasts until the cluster is ready, including the restarts and replica moves that it
+    causes."""
     decision = outcome.decision
     before: Object = cluster.status.get("operation") or {}
     kind = decision.operation or ("Rebalance" if outcome.moves_left else "")
@@ -161,8 +163,8 @@ Found = tuple[str, bool | None, str, str]
 def merged(
     before: Sequence[Object], found: Sequence[Found], generation: int, now: str
 ) -> list[Object]:
-    """Conditions as Kubernetes requires them, from (type, status, reason, message). Each keeps the
-    time of its last change."""
+    """Build Kubernetes conditions from (type, status, reason, message) tuples. A condition keeps
+    its `lastTransitionTime` from `before` unless its status has changed."""
     known = {one.get("type"): one for one in before}
     conditions = []
     for kind, value, reason, message in found:
@@ -183,7 +185,8 @@ def merged(
 
 
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
-    """A stall says what to do, but must not hide an outage."""
+    """Choose the problem that the `Ready` condition reports. A stall is preferred because it tells
+    the user what to do, but it must not hide a lost quorum."""
     return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
 
 

@@ -1,6 +1,6 @@
-"""The steps that the operator can take, and the decision and the results of a reconcile.
+"""The steps that the operator can take, and the decision and results of a reconcile.
 
-Steps describe the goal. `reconciler.py` carries them out; `planning/plan.py` chooses them.
+`planning/plan.py` chooses the steps, and `executor.py` carries them out.
 """
 
 from dataclasses import dataclass, replace
@@ -9,11 +9,11 @@ from typing import NamedTuple
 from context_operator.resources.spec import Object
 
 STALL_S = 60.0
-"""Time after which a problem that Kubernetes keeps reporting needs a person. Before that, another
-object of the same deployment may still arrive, such as a Secret."""
+"""How long a problem must last before the resource is marked as `Stalled`. Until then a missing
+object of the same deployment, such as a Secret, may still arrive."""
 
 HIBERNATED, RESUME = "Hibernated", "Resume"
-"""The reason of conditions while a cluster hibernates, and the operation that ends that."""
+"""The condition reason of a hibernating cluster, and the name of the operation that wakes it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,14 +23,14 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Bootstrap:
-    """Let the node of a pod start the cluster."""
+    """Tell a pod's node to bootstrap a new cluster."""
 
     ordinal: int
 
 
 @dataclass(frozen=True, slots=True)
 class RecordBootstrap:
-    """Record for good that the cluster has started."""
+    """Record in the identity ConfigMap that the cluster has been bootstrapped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class SetReplicas:
 
 @dataclass(frozen=True, slots=True)
 class MarkNodes:
-    """Drain members, or let them take replicas again."""
+    """Start draining nodes, or let them take replicas again."""
 
     numbers: tuple[int, ...]
     draining: bool
@@ -55,14 +55,15 @@ class MarkNodes:
 
 @dataclass(frozen=True, slots=True)
 class RemoveNodes:
-    """Remove members without replicas from the cluster for good."""
+    """Permanently remove nodes that hold no replicas from the cluster."""
 
     numbers: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Let `placement/planner.py` move replicas: only where it is necessary, unless `balances`."""
+    """Move replicas between nodes. Unless `balances` is set, only necessary moves are made, such as
+    for a repair or a drain."""
 
     balances: bool
 
@@ -82,12 +83,13 @@ class DeletePod:
     ordinal: int
     uid: str
     is_forced: bool = False
-    """Whether Kubernetes does not wait until the pod's machine confirms its end."""
+    """Whether to remove the pod without waiting for its machine to confirm that it has stopped."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteVolume:
-    """Delete the volume claim of a pod, then the pod. `is_forced` as in `DeletePod`."""
+    """Delete a pod's volume claim, then the pod. With `is_forced`, do not wait for the pod's
+    machine to confirm."""
 
     ordinal: int
     is_forced: bool = False
@@ -132,21 +134,22 @@ class BackupSummary(NamedTuple):
     reason: str
     sentence: str
     is_busy: bool = False
-    """Whether a backup runs."""
+    """Whether a backup is running or queued."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """Why a pod does not run. `said` are Kubernetes' words, `advice` is a sentence."""
+    """Why a pod is not running. `said` is Kubernetes' own message, and `advice` tells the user what
+    to do."""
 
     reason: str
     subject: str
     said: str
     advice: str
     report_s: float = 10.0
-    """Time after which the status has it."""
+    """How long the problem must last before the status reports it."""
     stall_s: float = STALL_S
-    """Time after which only a person can help."""
+    """How long the problem must last before the cluster is marked as `Stalled`."""
 
     @property
     def sentence(self) -> str:
@@ -155,34 +158,34 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class VolumeReport:
-    """The volumes of the present pods."""
+    """The state of the current pods' volumes, for the cluster's status."""
 
     bound: int = 0
     size: str = ""
-    """The size that all of them have."""
+    """The size of the smallest volume, such as `10Gi`."""
     lack: Diagnosis | None = None
-    """Why one is smaller than `storage.size`."""
+    """Why a volume is still smaller than `storage.size`, if any is."""
     is_stalled: bool = False
     remark: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The decision of one reconcile."""
+    """The step that the planner has chosen, with its explanation for the status."""
 
     step: Step
     operation: str = ""
-    """The operation that the step belongs to; empty without one."""
+    """The operation that the step is part of, such as `ScaleDown`, or an empty string."""
     target: str = ""
-    """The pods or nodes that it affects."""
+    """The pods or nodes that the step affects."""
     sentence: str = ""
-    """What is done, or what the operator waits for."""
+    """A status message that says what the operator is doing or waiting for."""
     rejection: Diagnosis | None = None
     """Why a requested change is not made."""
     refused_operation: str = ""
-    """The operation of `rejection`, if it differs from `operation`."""
+    """The operation that is blocked, if the chosen step belongs to a different one."""
     stall: Diagnosis | None = None
-    """What only a person can solve, as in `ReconcileOutcome.with_stall`."""
+    """A problem that the user must solve, which marks the cluster as `Stalled`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,34 +197,37 @@ class GatewayState:
     """Whether all wanted pods are ready, with the newest template."""
     upstream_problems: tuple[str, ...] = ()
     store_problems: tuple[str, ...] = ()
-    """For each pod that has responded: why it does not reach the model or the store, or empty."""
+    """Each responding gateway pod's error in reaching the store, or an empty string.
+    `upstream_problems` holds the errors in reaching the model."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReconcileOutcome:
-    """One reconcile of a cluster."""
+    """What one reconcile has decided and found. The cluster's status is built from it."""
 
     decision: Decision
     image: str
     error: str = ""
-    """Problems that stopped a part of the reconcile, as sentences."""
+    """The messages of all errors that interrupted a part of the reconcile."""
     error_s: float = 0.0
     """Time since the last reconcile without a problem."""
     lacking_s: float = 0.0
-    """Time for which the cluster has lacked the same kind of thing (`shortfall.py`)."""
+    """How long the cluster has had its current kind of health problem (see `shortfall.py`)."""
     credentials: str = ""
     """Why some nodes do not use the newest credentials yet, as a sentence."""
     volumes: VolumeReport = VolumeReport()
     cause: Cause | None = None
     default_image: str = ""
-    """The image for a spec that names none; empty if none was needed yet."""
+    """The image to use if the spec sets neither `image` nor `version`. Empty until the cluster
+    first needs it."""
     backups: BackupSummary | None = None
     gateway: GatewayState = GatewayState()
     restore: Object | None = None
-    """`status.restore`, empty without a restore. None, as for `backups`, if it was not read."""
+    """The new `status.restore`. It is {} if there is no restore, and None if this reconcile did not
+    check."""
     moves_left: int | None = None
-    """Number of replicas that the planner still has to move for balance; None if it was not
-    asked."""
+    """How many replicas must still move to balance the cluster, or None if this reconcile did not
+    try to balance it."""
     blocked: tuple[str, ...] = ()
     """Moves that are not possible now, with reasons."""
     drain_overdue: bool = False
@@ -229,11 +235,11 @@ class ReconcileOutcome:
     stalls: tuple[Diagnosis, ...] = ()
 
     def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":
-        """The outcome with a problem that only a person can solve. `sentence` names the cause and
-        says what to do.
+        """Return the outcome with an added problem that the user must solve. `sentence` names the
+        cause and says what to do.
 
-        `Stalled` becomes True and `Ready` False, with a warning event, until a reconcile lacks the
-        stall. Deployment tools take that for a failure, so it is not for problems that pass by
-        themselves. Steps are still taken.
+        `Stalled` becomes True and `Ready` False, with a warning event, for as long as reconciles
+        report the problem. Deployment tools treat that as a failure, so do not use it for transient
+        problems. Steps are still taken.
         """
         return replace(self, stalls=(*self.stalls, Diagnosis(reason, sentence)))

@@ -12,7 +12,8 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object, Storage, parse_bytes
 
 RESIZE_S = 300.0
-"""Normal time for which Kubernetes repeats a failed resize, or kubelet grows a file system."""
+"""How long Kubernetes may retry a failed resize, or take to grow a file system, before the cluster
+is marked as `Stalled`."""
 
 INFEASIBLE = ("ControllerResizeInfeasible", "NodeResizeInfeasible")
 RESIZE_ERRORS = ("ControllerResizeError", "NodeResizeError")
@@ -28,18 +29,20 @@ class Claim:
     version: str
     request: str
     capacity: str
-    """Empty until the claim is bound."""
+    """The actual size of the volume. Empty until the claim is bound."""
     is_blank: bool
-    """Whether the StatefulSet created it, and it never had a volume. So it has no data."""
+    """Whether the claim certainly holds no data: the StatefulSet created it, and it never had a
+    volume."""
     made_for: str
-    """`storage.storageClassName` at its creation; empty for the default class."""
+    """The value of `storage.storageClassName` when the claim was created. Empty for the default
+    class."""
     created_at: str
     is_deleting: bool
     status: Object
 
 
 def parse_claims(cluster: str, claims: Iterable[Object]) -> list[Claim]:
-    """The claims that belong to pods of the cluster, by ordinal."""
+    """Parse the volume claims of the cluster's pods, sorted by pod number."""
     found = []
     for claim in claims:
         meta, spec, status = claim["metadata"], claim["spec"], claim.get("status") or {}
@@ -82,8 +85,9 @@ def has_outdated_template(stateful_set: Object, wanted: Storage) -> bool:
 
 
 def is_discardable(claim: Claim, cluster: Cluster) -> bool:
-    """Whether a claim has no data, and was made for another size or class, which cannot change in
-    place. That of an earlier cluster may have an earlier default class."""
+    """Return whether a claim without data should be recreated, because its size or storage class is
+    outdated. A claim that is older than the cluster counts too, since the default class may have
+    changed."""
     wanted = cluster.spec.storage
     return claim.is_blank and (
         claim.made_for != (wanted.storage_class_name or "")
@@ -99,8 +103,8 @@ def needs_request(claim: Claim, wanted: Storage) -> bool:
 
 
 def assess(claims: Sequence[Claim], wanted: Storage, rejection: str, now: str) -> VolumeReport:
-    """The state of the volumes of the present pods. `rejection`: Kubernetes' reason for refusing a
-    new request, if it did."""
+    """Summarize the size of the volumes and the progress of any resize. `rejection` is Kubernetes'
+    error if it has rejected the resize."""
     bound = [claim for claim in claims if claim.capacity and not claim.is_deleting]
     if not bound:
         return VolumeReport()
@@ -122,7 +126,8 @@ def assess(claims: Sequence[Claim], wanted: Storage, rejection: str, now: str) -
 
 
 def _resize_state(claim: Claim, wanted: Storage, back: str, now: str) -> tuple[bool, Diagnosis]:
-    """Whether only a person can make a volume grow, and its state."""
+    """Return whether a volume's resize is stuck until the user acts, and a description of its
+    progress."""
     has = f"Volume {claim.name} has {claim.capacity} of {wanted.size}"
     # Until the resizer has seen the present size, the claim's status is about an earlier one.
     tried = (claim.status.get("allocatedResources") or {}).get("storage", claim.request)

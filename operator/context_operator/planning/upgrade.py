@@ -1,7 +1,7 @@
-"""The end of an upgrade: when the feature level can be raised, and when the operator does it.
+"""Decides when to finalize an upgrade, which raises the cluster's feature level.
 
-Until then the previous version can return, and the new version's features are off. The condition
-`UpgradeFinalized` holds the time since which all pods run the new version.
+Until then the cluster can be rolled back, and the new version's features are off. The
+`UpgradeFinalized` condition records since when all pods have run the new version.
 """
 
 from datetime import datetime, timedelta
@@ -18,13 +18,15 @@ KIND = "UpgradeFinalized"
 def condition(
     cluster: Cluster, desired: Desired, observed: Observed, now: str
 ) -> tuple[bool | None, str, str]:
-    """Status, reason and message of the condition. `now` is RFC 3339."""
+    """Return the status, reason and message of the `UpgradeFinalized` condition. `now` is RFC
+    3339."""
     view, before = observed.view, find_condition(cluster, KIND)
     if view is not None and any(node.revision > view.feature_level for node in view.nodes):
         if _is_rolling(desired, observed):
             return None, "Upgrading", "Not all pods run the wanted version yet."
         if _next_level(observed) is not None:
             return False, "RollbackPossible", _advice(cluster, now)
+    # The version of an unreachable node is unknown, so the condition stays as it was.
     if view is None or not all(node.is_alive for node in view.nodes):
         status = {"True": True, "False": False}.get(str(before.get("status")))
         return status, str(before.get("reason", "NotStarted")), str(before.get("message", ""))
@@ -32,8 +34,8 @@ def condition(
 
 
 def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) -> int | None:
-    """The feature level that the operator should set now, if any. A requested rollback and a node
-    that is down both prevent it."""
+    """Return the feature level to set if it is time to finalize an upgrade, or else None. An
+    upgrade is never finalized during a rollback or while a node is down."""
     deadline = _deadline(cluster, now)
     if deadline is None or datetime.fromisoformat(now) < deadline or desired.paused:
         return None
@@ -43,7 +45,8 @@ def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) 
 
 
 def event(before: Object, status: Object) -> tuple[str, str, str] | None:
-    """Type, reason and sentence of the event between two statuses of a cluster, if there is one."""
+    """Return an event (type, reason, message) if an upgrade has just been finalized or become ready
+    for that, or else None."""
     level = status.get("featureLevel", 0)
     if level > before.get("featureLevel", level):
         sentence = f"The cluster has feature level {level}. Older versions cannot run it any more."

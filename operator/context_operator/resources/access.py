@@ -6,23 +6,25 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 DNS = {"ports": [{"port": port, "protocol": one} for port in (53, 5353) for one in ("UDP", "TCP")]}
-"""To any address, because a cache on the machine is no pod. OpenShift's servers listen on 5353."""
+"""The egress rule for DNS. It allows any address, because a machine's local DNS cache is not a pod.
+OpenShift's DNS servers listen on port 5353."""
 
 
 def disruption_budget(cluster: Cluster, may_lose: int) -> Object:
-    """PodDisruptionBudget NAME. `may_lose` pods may be evicted now."""
+    """Build the nodes' PodDisruptionBudget, which allows `may_lose` pods to be evicted."""
     name = cluster.metadata.name
     return _budget(names.metadata(cluster, name), names.selector(name), may_lose)
 
 
 def gateway_disruption_budget(cluster: Cluster) -> Object:
-    """PodDisruptionBudget NAME-gateway."""
+    """Build the gateway's PodDisruptionBudget, which allows one eviction at a time."""
     selector = names.gateway_selector(cluster.metadata.name)
     return _budget(names.gateway_metadata(cluster), selector, 1)
 
 
 def _budget(metadata: Object, selector: dict[str, str], may_lose: int) -> Object:
-    """Pods that are not ready may always be evicted, because they serve nothing."""
+    """Build a PodDisruptionBudget. Unready pods may always be evicted, because they serve
+    nothing."""
     return {
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
@@ -69,8 +71,8 @@ def network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
 
 
 def job_network_policy(cluster: Cluster) -> Object:
-    """NetworkPolicy NAME-jobs: the pods of backups and restores reach the API, and the destinations
-    of `networkPolicy.egress`."""
+    """Build the NetworkPolicy that lets backup and restore Jobs reach only the nodes' API, DNS and
+    the destinations in `networkPolicy.egress`."""
     name = cluster.metadata.name
     return {
         "apiVersion": "networking.k8s.io/v1",
@@ -85,7 +87,8 @@ def job_network_policy(cluster: Cluster) -> Object:
 
 
 def gateway_network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
-    """NetworkPolicy NAME-gateway: it admits the clients of the nodes, and has their egress."""
+    """Build the gateway's NetworkPolicy, which allows the same clients and destinations as the
+    nodes' policy."""
     is_limited = cluster.spec.network_policy.egress is not None
     return {
         "apiVersion": "networking.k8s.io/v1",
@@ -101,7 +104,8 @@ def gateway_network_policy(cluster: Cluster, operator_namespace: str | None) -> 
 
 
 def closed_network_policies(cluster: Cluster, operator_namespace: str | None) -> list[Object]:
-    """The same NetworkPolicies without the user's clients and destinations."""
+    """Build the cluster's NetworkPolicies without the user's clients and destinations, as a
+    fallback if Kubernetes rejects those rules."""
     wished = cluster.spec.network_policy
     # An empty list of clients would admit everybody.
     own = {"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}
@@ -130,7 +134,7 @@ def _client_rule(cluster: Cluster, others: list[Object], operator_namespace: str
 
 
 def _egress(cluster: Cluster, *ports: int) -> list[Object]:
-    """Rules for DNS, for these ports of the nodes, and those of the user."""
+    """Build egress rules that allow DNS, these ports of the nodes, and the user's destinations."""
     nodes = {
         "to": [{"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}],
         "ports": [{"port": port, "protocol": "TCP"} for port in ports],

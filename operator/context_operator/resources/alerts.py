@@ -20,10 +20,12 @@ Rule = dict[str, object]
 
 CLUSTER = "namespace, job"
 API = 'route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"'
-"""Selects the requests of apps. Probes, scrapes and administration would dilute their errors."""
+"""A label matcher for the apps' requests. Probes, scrapes and admin calls would dilute the error
+rate."""
 
 WINDOW = "[5m]"
-"""The range of rates. It has enough samples with a scrape interval of up to a minute."""
+"""The time range of `rate()` queries. It has enough samples at scrape intervals of up to a
+minute."""
 
 UNANSWERED_PER_MINUTE_MAX = 1
 ERROR_SHARE_MAX = 0.05
@@ -33,7 +35,8 @@ BACKUP_AGE_MAX = "contextstore:backup_age_max_seconds"
 """A recorded series: the age at which a cluster's last backup is overdue."""
 
 BACKUP_AGE_S_DEFAULT = 26 * 3600
-"""That age without a known schedule: a day, and two hours for the backup."""
+"""The age at which the last backup is overdue if no schedule is known: a day, plus two hours for
+the backup to run."""
 
 RESTORE_FAILED, RESTORE_SLOW = "RestoreFailed", "RestoreSlow"
 FOREIGN_BACKUPS, ERASURES_NOT_SAVED = "ForeignBackups", "ErasuresNotSaved"
@@ -52,29 +55,29 @@ STATUS_ALERTS = {
         "erasures-are-not-saved",
     ),
 }
-"""Time, severity, summary and section of the alerts for what only the operator knows. A cluster has
-such a rule only while its status has the problem."""
+"""The delay, severity, summary and runbook section of alerts for problems that only the operator
+can see. Such a rule exists only while the cluster's status reports the problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A cluster on Kubernetes, which has rules of its own."""
+    """The cluster on Kubernetes for which alert rules are generated."""
 
     namespace: str
     name: str
     replicas: int
     """The wanted number of nodes."""
     backup_age_s_max: int | None = None
-    """None without a schedule."""
+    """The age at which the last backup is overdue, or None if backups are not scheduled."""
     labels: Mapping[str, str] = field(default_factory=dict)
-    """The user's labels for its alerts."""
+    """Extra labels that the user wants on the cluster's alerts."""
     problems: tuple[str, ...] = ()
-    """Names of `STATUS_ALERTS`."""
+    """The problems that the cluster's status currently reports, as keys of `STATUS_ALERTS`."""
     has_gateway: bool = False
 
     @property
     def matchers(self) -> str:
-        """Select its nodes, whichever job scrapes them."""
+        """The PromQL label matchers for the cluster's nodes, whichever job scrapes them."""
         return f'namespace="{self.namespace}",pod=~"{self.name}-[0-9]+"'
 
     @property
@@ -83,13 +86,14 @@ class Target:
 
     @property
     def operator_matchers(self) -> str:
-        """Select what the operator reports about it."""
+        """The PromQL label matchers for the operator's metrics about this cluster."""
         return f'cluster_namespace="{self.namespace}",context_cluster="{self.name}"'
 
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """`after` is the time for which `expression` must be true. `section` is that of the runbook."""
+    """A Prometheus alert. It fires once `expression` has held for the duration `after`, and links
+    to the runbook's `section`."""
 
     name: str
     expression: str
@@ -100,7 +104,8 @@ class Alert:
 
 
 class GatewayFaults(NamedTuple):
-    """Queries that have a series while gateways have the fault. The dashboard uses them too."""
+    """PromQL queries that each return a result while gateways have one kind of fault. The alerts
+    and the dashboard share them."""
 
     model: str
     requests: str
@@ -159,7 +164,7 @@ CONDITION_ALERTS = {
         "The machine of {} holds a majority of some shards.",
     ),
 }
-"""Name, time, severity and summary of the alert for each condition."""
+"""The name, delay, severity and summary of the alert for each node condition."""
 
 SERVICE_ALERTS = {
     OutsideService.FILES: (
@@ -179,12 +184,13 @@ SERVICE_ALERTS = {
         "Summaries or webhooks keep failing: windows lose their oldest turns instead.",
     ),
 }
-"""The same for each outside service. One alert covers all nodes: they call the same service."""
+"""The name, delay, severity and summary of the alert for each external service. One alert covers
+all nodes, because they call the same service."""
 
 
 def rules(runbook: str, target: Target | None = None) -> list[Rule]:
-    """The rules for one cluster, or without `target` for all that Prometheus scrapes. `runbook` is
-    the URL of a node's runbook."""
+    """Build the Prometheus rules for the cluster `target`, or for all scraped clusters if it is
+    None. `runbook` is the URL that alerts link to."""
     age_max_s = (target and target.backup_age_s_max) or BACKUP_AGE_S_DEFAULT
     recorded: Rule = {
         "record": BACKUP_AGE_MAX,
@@ -218,7 +224,8 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
 
 
 def gateway_faults(matchers: str) -> GatewayFaults:
-    """The queries for the gateways with these label matchers, which may be empty."""
+    """Build the queries that detect faults of the gateways with these label matchers, which may be
+    empty."""
 
     def rate(metric: str, only: str = "") -> str:
         selected = ",".join(filter(None, (matchers, only)))
@@ -231,7 +238,8 @@ def gateway_faults(matchers: str) -> GatewayFaults:
 
     unreachable = f"min by ({CLUSTER}) (contextstore_gateway_upstream_up{{{matchers}}}) == 0"
     failed = exceeds(rate("upstream_calls", 'outcome="failed"'), rate("upstream_calls"))
-    # Single callers cause these too. If nothing succeeds, the model hangs or has been removed.
+    # A single caller can also cause refused or cancelled calls. They count only if no call
+    # succeeds, which means that the model hangs or has been removed.
     unanswered, answered = (
         f"sum by ({CLUSTER}) ({rate('upstream_calls', only)})"
         for only in ('outcome=~"refused|cancelled"', 'outcome="ok"')
@@ -248,8 +256,8 @@ def gateway_faults(matchers: str) -> GatewayFaults:
 
 
 def operator_down(matchers: str) -> str:
-    """A query that has a series if an operator has reported on a cluster within a day, and none
-    reconciles it now. An operator that Prometheus has never scraped gives none."""
+    """Build a query that returns a result if an operator has reported on a cluster within the last
+    day, but none reconciles it now. It stays empty if Prometheus has never scraped the operator."""
     reconciled = f"contextstore_operator_cluster_reconciled{{{matchers}}}"
     return f"group(present_over_time({reconciled}[1d])) unless on () {reconciled} == 1"
 
@@ -432,7 +440,7 @@ def _of_operator(target: Target | None) -> Iterator[Alert]:
 
 
 def _of_copies(target: Target | None) -> Iterator[Alert]:
-    """The archive and backups."""
+    """Yield the alerts about the Postgres archive and backups."""
     yield Alert(
         "ArchiveLate",
         f"{_highest(target, 'archive_late')} == 1",
@@ -470,9 +478,11 @@ def _of_copies(target: Target | None) -> Iterator[Alert]:
 
 
 def _expected(role: str, metric: str, alert: str) -> str:
-    """The jobs that should have a metric: those that had it within a day, even if their targets
-    have vanished; those whose targets have the label `contextstore` with this role, even if they
-    never responded; and those that have this alert and still have targets."""
+    """Build a query for the scrape jobs that should export `metric`.
+
+    A job counts if it exported the metric within the last day, if its targets have the label
+    `contextstore` with this `role`, or if `alert` is active for it and it still has targets.
+    """
     # The operator's rules have alerts of the same names, with the job of the nodes.
     fires = f'ALERTS{{alertname="ContextStore{alert}",context_cluster=""}}'
     return (
@@ -482,7 +492,8 @@ def _expected(role: str, metric: str, alert: str) -> str:
 
 
 def _quorum_lost(target: Target | None) -> str:
-    """Where one node sees a leader, there is one."""
+    """Build a query for clusters with leaderless shards. It takes the minimum over the nodes,
+    because a leader exists if any node sees it."""
     return f"min by ({CLUSTER}) ({_series(target, 'shards_leaderless')}) > 0"
 
 

@@ -17,13 +17,15 @@ from context_operator.resources.spec import (
 
 CONTAINER = "backup"
 FOLDER = "/backups"
-"""Where a volume claim is mounted as the destination."""
+"""The mount path of a volume claim that is used as the backup destination."""
 
 RETRIES_MAX = 6
-"""Kubernetes pauses for 10 s before the first retry and doubles that: ten minutes in all."""
+"""Maximum number of retries of a Job. Kubernetes waits 10 s before the first and doubles that each
+time, so they span ten minutes."""
 
 KEPT_S = 24 * 3600
-"""Time for which the Job of a failed backup or a complete restore stays, with its logs."""
+"""How long the Job of a failed backup or a completed restore is kept, so that its logs can be
+read."""
 
 # The arguments of the script are the options of `prune`. Its failure leaves the backup complete. A
 # termination message has at most 4096 bytes. Exit code 3 is that of a stored backup that lacks
@@ -43,16 +45,17 @@ ERASURES = 'exec contextstore backup erasures "$DESTINATION" "$@" --json > /dev/
 LIST = 'exec contextstore backup list "$DESTINATION"'
 
 SHORT_S = 600
-"""Time after which a Job fails that saves erasures or lists backups."""
+"""The timeout of the short Jobs, which list backups or record which data was erased."""
 
 RESOURCES: Object = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-"""Those of a Job for which the spec has none."""
+"""The default CPU and memory requests of a backup or restore Job."""
 
 
 def cron_jobs(
     cluster: Cluster, image: str, *, is_tls: bool, is_serving: bool, assigns_user: bool
 ) -> list[tuple[bool, Object]]:
-    """All CronJobs, each with whether the cluster needs it. `is_tls`: as the pods serve now."""
+    """Build the cluster's CronJobs, each paired with whether it should exist. `is_tls` says whether
+    the nodes currently serve TLS."""
     wished, source = cluster.spec.backup, restore_source(cluster)
     own = None if wished is None else wished.destination
     listed = (own or source) if is_serving else (source or own)
@@ -74,7 +77,8 @@ def cron_jobs(
 
 
 def restore_source(cluster: Cluster) -> Destination | None:
-    """The destination of `bootstrap.fromBackup`; None also if it names a ContextBackup."""
+    """Return the location that `bootstrap.fromBackup` restores from, or None if that field is unset
+    or refers to a ContextBackup."""
     wished, own = cluster.spec.bootstrap.from_backup, cluster.spec.backup
     if wished is None or wished.backup_ref is not None:
         return None
@@ -82,7 +86,7 @@ def restore_source(cluster: Cluster) -> Destination | None:
 
 
 def problems(cluster: Cluster, fields: Object) -> list[str]:
-    """The alerts that these `fields` of `status.backup` call for."""
+    """Return the names of the alerts that should fire, given the `fields` of `status.backup`."""
     if cluster.spec.backup is None:
         return []
     is_checked = fields.get("checkedDestination") == location(cluster.spec.backup.destination)
@@ -96,8 +100,9 @@ def problems(cluster: Cluster, fields: Object) -> list[str]:
 
 
 def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bool) -> Object:
-    """Its Jobs are suspended and never run: the operator replaces each by a ContextBackup, which
-    then waits in one queue with those of the user. Admission rules still check their pods."""
+    """Build the spec of the CronJob that schedules backups. Its Jobs never run: the operator
+    replaces each with a ContextBackup, which joins the same queue as the user's. Admission rules
+    still check the pod template."""
     resources = _resources(cluster)
     container = {"name": CONTAINER, "image": image, "args": ["--version"], "resources": resources}
     template = _template(cluster, container, {}, {}, assigns_user=assigns_user)
@@ -117,8 +122,11 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
 def _erasures(
     cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
 ) -> Object:
-    """Its Jobs also look for other clusters in the destination, until they have found none since
-    the last backup. That reads all manifests."""
+    """Build the spec of the CronJob that records at the backup destination which data was erased.
+
+    Its Jobs also look for backups of other clusters. That reads all manifests, so after a clean
+    result it is skipped until the next backup.
+    """
     meta, where = cluster.metadata, location(wished.destination)
     status = cluster.status.get("backup") or {}
     is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")
@@ -143,7 +151,8 @@ def _erasures(
 
 
 def _listing(cluster: Cluster, destination: Destination, image: str, assigns_user: bool) -> Object:
-    """It is suspended: only `kubectl contextstore backups` makes Jobs from it."""
+    """Build the spec of a suspended CronJob that lists backups. `kubectl contextstore backups` uses
+    it as a template for Jobs."""
     container = _container(cluster, destination, "localhost", "", [LIST], is_tls=False)
     container["image"] = image
     spec = _job_spec(cluster, destination, container, assigns_user, is_read_only=True)
@@ -168,9 +177,9 @@ def backup(
     is_tls: bool,
     assigns_user: bool,
 ) -> Object:
-    """The `spec` of a Job that stores the backup `name`, and then applies the retention to the
-    backups of `cluster_id` and its predecessors. Other clusters may use the same destination.
-    `is_tls`: as the pods serve now."""
+    """Build the spec of a Job that stores the backup `name`, then prunes old backups. It prunes
+    only those of `cluster_id` and its predecessors, because clusters may share a destination.
+    `is_tls` says whether the nodes currently serve TLS."""
     meta = cluster.metadata
     container = _container(
         cluster,
@@ -203,7 +212,7 @@ def restore(
 
 
 def job(cluster: Cluster, name: str, spec: Object, owner: Object) -> Object:
-    """A Job that is deleted with `owner`."""
+    """Build a Job that Kubernetes deletes together with `owner`."""
     labels = {**names.labels(cluster.metadata.name), **names.job_selector(cluster.metadata.name)}
     metadata = names.metadata(cluster, name) | names.inherit(cluster, labels)
     metadata["ownerReferences"] = [owner]
@@ -211,7 +220,7 @@ def job(cluster: Cluster, name: str, spec: Object, owner: Object) -> Object:
 
 
 def location(destination: Destination) -> str:
-    """The destination for people."""
+    """Describe a backup destination for status messages."""
     claim = destination.persistent_volume_claim
     if claim is None:
         return destination.url or ""
@@ -239,7 +248,8 @@ def _container(
     *,
     is_tls: bool,
 ) -> Object:
-    """`words`: the script and its arguments."""
+    """Build the container of a backup or restore Job. `words` holds the shell script, followed by
+    its arguments."""
     claim = destination.persistent_volume_claim
     scheme = "https" if is_tls else "http"
     values = {

@@ -1,4 +1,5 @@
-"""What gives a pod access to a bucket: that of backups for a Job, that of files for a node."""
+"""Builds the variables and volumes that give pods access to object storage. Jobs use it for
+backups, and nodes for files."""
 
 from context_operator.resources.spec import Destination, Object, ObjectStorage
 
@@ -10,7 +11,7 @@ Bucket = Destination | ObjectStorage
 
 
 def environment(bucket: Bucket) -> dict[str, str]:
-    """The variables for its endpoint, region and authority."""
+    """Return the environment variables for a bucket's endpoint, region and CA certificate."""
     settings = {} if bucket.region is None else {"AWS_REGION": bucket.region}
     if (endpoint := bucket.endpoint) is not None:
         is_azure = (bucket.url or "").startswith("az:")
@@ -21,38 +22,38 @@ def environment(bucket: Bucket) -> dict[str, str]:
 
 
 def credentials(bucket: Bucket) -> list[Object]:
-    """The `envFrom` of a Job's container."""
+    """Build the `envFrom` list that gives a Job the bucket's credentials."""
     secret = bucket.credentials_secret_ref
     return [] if secret is None else [{"secretRef": {"name": secret.name}}]
 
 
 def node_secret(bucket: ObjectStorage | None) -> str | None:
-    """The name of the Secret with the nodes' credentials, if there is one."""
+    """Return the name of the Secret with the nodes' credentials for the bucket, if there is one."""
     return None if bucket is None or (ref := bucket.credentials_secret_ref) is None else ref.name
 
 
 def node_settings(bucket: ObjectStorage | None) -> dict[str, str]:
-    """The settings of the nodes; empty without a bucket."""
+    """Return the node settings for storing files in a bucket, or {} without a bucket."""
     folder = {"files_credentials_dir": CREDENTIALS_DIR} if node_secret(bucket) else {}
     return {} if bucket is None else {"files_url": bucket.url, **folder}
 
 
 def node_volumes(bucket: ObjectStorage | None) -> list[Object]:
-    """`volumes`, and the credentials as files, so that running pods get new ones. Pods start even
-    if that Secret is missing."""
+    """Build a node's volumes for the bucket's CA certificate and credentials. The credentials are
+    files so that running pods see changes. Pods start even if the credentials are missing."""
     source = {"secretName": node_secret(bucket), "optional": True, "defaultMode": 0o440}
     own = [{"name": CREDENTIALS_VOLUME, "secret": source}] if node_secret(bucket) else []
     return [*own, *volumes(bucket)]
 
 
 def node_mounts(bucket: ObjectStorage | None) -> list[Object]:
-    """The mounts of `node_volumes`."""
+    """Build a node's volume mounts for the bucket's CA certificate and credentials."""
     own = {"name": CREDENTIALS_VOLUME, "mountPath": CREDENTIALS_DIR, "readOnly": True}
     return [own, *mounts(bucket)] if node_secret(bucket) else mounts(bucket)
 
 
 def volumes(bucket: Bucket | None) -> list[Object]:
-    """The volume with its authority, if it has a private one."""
+    """Build the volume with the bucket's CA certificate, if it uses a private CA."""
     if bucket is None or (ref := bucket.ca_secret_ref) is None:
         return []
     items = [{"key": ref.key, "path": "ca.crt"}]
@@ -60,5 +61,5 @@ def volumes(bucket: Bucket | None) -> list[Object]:
 
 
 def mounts(bucket: Bucket | None) -> list[Object]:
-    """The mounts of `volumes`."""
+    """Build the volume mount for the bucket's CA certificate, if it uses a private CA."""
     return [{"name": "trust", "mountPath": TRUST_DIR, "readOnly": True} for _ in volumes(bucket)]

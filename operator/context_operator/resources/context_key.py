@@ -32,7 +32,8 @@ from context_operator.resources.spec import (
 KIND = "ContextKey"
 URL, API_KEY = "CONTEXTSTORE_URL", "CONTEXTSTORE_API_KEY"
 PREFIX, CA_CERT = "CONTEXTSTORE_PREFIX", "CONTEXTSTORE_CA_CERT"
-"""The entries of the Secret. The clients read the variables of these names."""
+"""The entry names in a ContextKey's Secret. They match the environment variables that the clients
+read."""
 
 
 class KeyLimits(msgspec.Struct, frozen=True, rename="camel"):
@@ -61,14 +62,14 @@ class KeySpec(msgspec.Struct, frozen=True, rename="camel"):
 class PreviousKey(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     key_id: str
     replaced_at: str = ""
-    """When the Secret got a newer key (RFC 3339); empty until then."""
+    """When a newer key replaced this one in the Secret (RFC 3339). Empty until then."""
 
 
 class KeyStatus(msgspec.Struct, frozen=True, rename="camel"):
     """`status` of a ContextKey. It is the record of which keys are valid."""
 
     uid: str = ""
-    """The resource that it was written for."""
+    """The uid of the ContextKey that this status was written for."""
     observed_generation: int = -1
     secret_name: str = ""
     key_id: str = ""
@@ -78,7 +79,7 @@ class KeyStatus(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def key_ids(self) -> list[str]:
-        """The valid keys, the newest last."""
+        """The ids of the valid keys, the newest last."""
         return [*(one.key_id for one in self.previous_keys), self.key_id] if self.key_id else []
 
 
@@ -88,7 +89,8 @@ UnixSeconds = Annotated[int, msgspec.Meta(ge=0, le=2**35)]
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The part of a ContextKey's status that its Secret keeps."""
+    """The part of a ContextKey's status that is copied to its Secret, so that it survives a restore
+    of the namespace."""
 
     name: str
     cluster: str
@@ -98,7 +100,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class ContextKey(msgspec.Struct, frozen=True):
-    """A ContextKey."""
+    """A ContextKey resource, which asks the operator for an app's API key."""
 
     metadata: Meta
     spec: KeySpec
@@ -110,22 +112,25 @@ class ContextKey(msgspec.Struct, frozen=True):
 
     @property
     def stem(self) -> str:
-        """The start of the ids that it generates. A later resource of its name has another."""
+        """The prefix of the key ids generated for this resource. It depends on the uid, so a
+        recreated resource gets different ids."""
         return f"{identity.CONTEXT_KEY_ID}-{identity.short_hash(self.metadata.uid)}-"
 
     def valid_until(self, previous: PreviousKey, now: str) -> datetime:
-        """The end of a replaced key's grace period; it has not begun before `now`."""
+        """Return when a replaced key expires. A grace period that has not begun yet is counted from
+        `now`."""
         grace = timedelta(seconds=parse_duration_s(self.spec.grace_period))
         return datetime.fromisoformat(previous.replaced_at or now) + grace
 
 
 def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
-    """The status with the keys that are valid now. `given` is the key of `keySecretRef`, if that is
-    usable. Generated ids end with the generation, so none returns."""
+    """Return a ContextKey's status after applying any requested rotation and dropping expired keys.
+    `given` is the user's key from `keySecretRef`, or an empty string."""
     status, spec = key.status, key.spec
     key_id = id_and_hash(given)[0] or status.key_id
     is_current = identity.is_generated(key_id) and status.rotation >= spec.rotation
     if spec.key_secret_ref is None and not is_current:
+        # The generation only grows, so the id of a revoked key is never used again.
         key_id = f"{key.stem}{key.metadata.generation}"
     previous = [
         one
@@ -138,14 +143,16 @@ def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
 
 
 def id_and_hash(plain: str) -> tuple[str, str]:
-    """The id of a key and the hash of its secret; both are empty if the text is no key."""
+    """Return an API key's id and the hash of its secret, or two empty strings if the key is
+    malformed."""
     match = identity.KEY.fullmatch(plain)
     return ("", "") if match is None else (match[1], hashed(match[2]))
 
 
 def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
-    """The key with this id as clients send it; empty if only the user has it. `held` is the key in
-    the Secret. With the known hash it stays, even if the operator's key changes."""
+    """Return the plaintext API key with this id, or an empty string if only the user has it. `held`
+    is the key now in the Secret. It is kept if it matches `known_hash`, even after the operator's
+    key has changed."""
     if key_id and id_and_hash(held) == (key_id, known_hash):
         return held
     if not identity.is_generated(key_id):
@@ -154,7 +161,8 @@ def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
 
 
 def record(key: ContextKey, hashes: dict[str, str]) -> Record:
-    """The record of a status whose previous keys are all replaced. `hashes` is by id."""
+    """Build the copy of a ContextKey's status that is stored on its Secret. All previous keys must
+    have `replaced_at` set. `hashes` maps key ids to hashes."""
     previous = {
         one.key_id: (hashes[one.key_id], int(datetime.fromisoformat(one.replaced_at).timestamp()))
         for one in key.status.previous_keys
@@ -164,7 +172,8 @@ def record(key: ContextKey, hashes: dict[str, str]) -> Record:
 
 
 def read_record(key: ContextKey, found: Object) -> Record | None:
-    """The record in a Secret, if it is valid and names this key and its cluster."""
+    """Read the copy of a ContextKey's status from a Secret. Returns None if it is invalid, or
+    belongs to another key or cluster."""
     text = (found["metadata"].get("annotations") or {}).get(names.KEY_RECORD, "")
     try:
         kept = msgspec.json.decode(text, type=Record)
@@ -175,12 +184,13 @@ def read_record(key: ContextKey, found: Object) -> Record | None:
 
 
 def secret_hash(kept: Record, held: str) -> str:
-    """Identifies a Secret by its record and its key."""
+    """Hash a Secret's status record and API key, so that the Secret can be recognized after a
+    restore."""
     return hashlib.sha256(msgspec.json.encode((kept, held))).hexdigest()
 
 
 def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
-    """The status with the keys of a Secret that has this record and this key."""
+    """Rebuild a ContextKey's status from the record `kept` and the API key `held` in its Secret."""
     previous = [
         PreviousKey(key_id, f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%dT%H:%M:%SZ}")
         for key_id, (_, at_s) in kept.previous.items()
@@ -190,7 +200,8 @@ def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
 
 
 def line(key: ContextKey, key_id: str, key_hash: str) -> str:
-    """A line of the key file with the rights of `key`. Raises `ValueError` if they are invalid."""
+    """Build a line of the nodes' key file with a ContextKey's permissions and limits. Raises
+    `ValueError` if they are invalid."""
     storage = key.spec.limits.storage
     stored = StoredKey(
         key_id,
@@ -206,7 +217,8 @@ def line(key: ContextKey, key_id: str, key_hash: str) -> str:
 
 
 def secret(cluster: Cluster, key: ContextKey, kept: Record, entries: dict[str, str]) -> Object:
-    """The Secret for apps. Kubernetes deletes it with the resource."""
+    """Build the Secret from which apps read their API key. Kubernetes deletes it with the
+    ContextKey."""
     meta = key.metadata
     owner = {"apiVersion": f"{GROUP}/{VERSION}", "kind": KIND, "name": meta.name, "uid": meta.uid}
     return {

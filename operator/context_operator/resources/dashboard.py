@@ -1,7 +1,7 @@
-"""The Grafana dashboard of one cluster.
+"""Builds the Grafana dashboard of one cluster.
 
-`dashboard.json` is generated from `tools/dashboard/`, and has a choice of clusters. Here the choice
-is made.
+`dashboard.json`, which is generated from `tools/dashboard/`, lets the viewer select a cluster. This
+module replaces those variables with one cluster's values.
 """
 
 import hashlib
@@ -16,27 +16,28 @@ LABEL = {"grafana_dashboard": "1"}
 """The label that Grafana's sidecar searches for by default."""
 
 CHOSEN = 'job="$job",namespace="$namespace"'
-"""The label matchers of the nodes, in the generated queries."""
+"""The label matchers with which the queries in `dashboard.json` select the nodes."""
 
 GATEWAYS = 'context_cluster="$context_cluster",namespace="$namespace"'
 OPERATOR = 'cluster_namespace="$namespace",context_cluster="$context_cluster"'
-"""The same for the gateways, and for what the operator reports about the cluster."""
+"""The label matchers with which the queries in `dashboard.json` select the operator's metrics about
+a cluster. `GATEWAYS` selects its gateways."""
 
 HAS_GATEWAY = (
     f"group(present_over_time(contextstore_gateway_store_up{{{GATEWAYS}}}[1d])"
     f' or up{{{GATEWAYS},contextstore="gateway"}}'
     f' or ALERTS{{{GATEWAYS},alertname="ContextStoreGatewayDown"}})'
 )
-"""Has a series if a gateway should run, in the generated queries."""
+"""The subquery in `dashboard.json` that returns a result if the cluster should have a gateway."""
 
 BACKUP_AGE_MAX = (
     f"(max({alerts.BACKUP_AGE_MAX}{{{CHOSEN}}}) or vector({alerts.BACKUP_AGE_S_DEFAULT}))"
 )
-"""The age at which the last backup is overdue, in the generated queries."""
+"""The subquery in `dashboard.json` for the age at which the last backup is overdue."""
 
 
 def config_map(cluster: Cluster) -> Object:
-    """ConfigMap NAME-dashboard."""
+    """Build the ConfigMap with the cluster's Grafana dashboard."""
     meta = cluster.metadata
     labels = {**LABEL, **cluster.spec.monitoring.labels}
     body = names.metadata(cluster, names.dashboard(meta.name), more_labels=labels)
@@ -60,7 +61,8 @@ def config_map(cluster: Cluster) -> Object:
 
 @lru_cache(maxsize=32)
 def _shown(name: str, choices: tuple[tuple[str, str], ...]) -> str:
-    """The JSON of a dashboard. Each reconcile asks for it."""
+    """Render one cluster's dashboard as JSON, applying the text replacements in `choices`. Cached,
+    because every reconcile needs it."""
     text = _generated()
     for general, own in choices:
         text = text.replace(_escaped(general), _escaped(own))
@@ -80,5 +82,5 @@ def _generated() -> str:
 
 
 def _escaped(text: str) -> str:
-    """As it stands inside a JSON string."""
+    """Escape text for use inside a JSON string."""
     return json.dumps(text)[1:-1]

@@ -1,4 +1,5 @@
-"""What the pods need for the endpoint of `spec.embeddings`."""
+"""Builds the settings and volumes with which nodes call the embedding model of
+`spec.embeddings`."""
 
 from context_operator.resources.spec import Cluster, Object, SecretEntry
 
@@ -8,12 +9,12 @@ KEY_FILE = "key"
 
 
 def secret(cluster: Cluster) -> SecretEntry | None:
-    """The entry with the API key, if there is one."""
+    """Return the Secret entry with the embedding model's API key, if there is one."""
     return None if cluster.spec.embeddings is None else cluster.spec.embeddings.secret_ref
 
 
 def settings(cluster: Cluster) -> dict[str, str]:
-    """The settings of the nodes; empty without an endpoint."""
+    """Return the node settings for the embedding model, or {} if none is configured."""
     if (spec := cluster.spec.embeddings) is None:
         return {}
     key = {} if spec.secret_ref is None else {"embeddings_key_file": f"{KEY_DIR}/{KEY_FILE}"}
@@ -21,8 +22,8 @@ def settings(cluster: Cluster) -> dict[str, str]:
 
 
 def volumes(cluster: Cluster) -> list[Object]:
-    """The key as a file, so that running pods get a new one. Pods start even if the Secret is
-    missing; keywords serve then."""
+    """Build the volume with the embedding model's API key. The key is a file so that running pods
+    see changes. If the Secret is missing, pods still start and search by keywords."""
     if (entry := secret(cluster)) is None:
         return []
     items = [{"key": entry.key, "path": KEY_FILE}]
@@ -31,5 +32,5 @@ def volumes(cluster: Cluster) -> list[Object]:
 
 
 def mounts(cluster: Cluster) -> list[Object]:
-    """Those of `volumes`."""
+    """Build the volume mount for the embedding model's API key, if there is one."""
     return [{"name": VOLUME, "mountPath": KEY_DIR, "readOnly": True} for _ in volumes(cluster)]

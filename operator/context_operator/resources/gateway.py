@@ -8,19 +8,22 @@ from context_operator.resources.spec import Cluster, GatewaySpec, Object
 KEY_DIR, KEY_FILE = "/etc/contextstore/upstream", "key"
 SECRET_DIR = "/etc/contextstore/gateway"
 STRATEGIES = ("auto", "agent", "last_n", "semantic", "manual")
-"""The names that the gateway's `--policy` takes for a strategy, and not for a stored policy."""
+"""The values that the gateway's `--policy` reads as a built-in strategy rather than as the name of
+a stored policy."""
 REPLICAS = 2
-"""Number of pods, unless the spec or an autoscaler sets another."""
+"""The default number of gateway pods."""
 
 DRAIN_S, STOP_S = 120, 10
-"""A gateway lets its answers end for at least so long, and needs this much more to stop."""
+"""The minimum time that a stopping gateway allows for open responses to finish, and the extra time
+that it then needs to exit."""
 
 
 def deployment(
     cluster: Cluster, image: str, found: Object | None, *, is_tls: bool, assigns_user: bool
 ) -> Object:
-    """Deployment NAME-gateway. `found` is the existing one. `is_tls`: whether the nodes offer TLS;
-    the gateway then does too. `assigns_user` as in `pods.template`."""
+    """Build the gateway's Deployment. `found` is the existing Deployment, if any. The gateway
+    serves TLS if the nodes do (`is_tls`). `assigns_user` is true if the platform chooses the pods'
+    user, as OpenShift does."""
     name, spec = cluster.metadata.name, cluster.spec
     gateway, selector = spec.gateway or GatewaySpec(upstream=""), names.gateway_selector(name)
     drain_s = max(DRAIN_S, spec.pod_template.termination_grace_period_seconds - STOP_S)
@@ -43,6 +46,7 @@ def deployment(
     if restarted_at := cluster.metadata.annotations.get(names.RESTARTED_AT):
         notes[names.RESTARTED_AT] = restarted_at
     replicas = 0 if spec.hibernate else gateway.replicas
+    # If an autoscaler owns the field, leave it out: applying it would undo the scaling.
     if replicas is None and not _is_scaled_by_others(found):
         replicas = REPLICAS
     return {
@@ -60,7 +64,7 @@ def deployment(
 
 
 def service(cluster: Cluster) -> Object:
-    """Service NAME-gateway."""
+    """Build the gateway's Service."""
     port = {"name": "http", "port": names.GATEWAY_PORT, "targetPort": "http", "protocol": "TCP"}
     return {
         "apiVersion": "v1",
@@ -106,8 +110,8 @@ def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bo
 
 
 def _environment(cluster: Cluster) -> list[Object]:
-    """The options that 0.1 lacks. A cluster may still run that image, which refuses an unknown
-    argument but ignores an unknown variable."""
+    """Return the gateway options that were added after version 0.1, as environment variables. A
+    cluster may still run 0.1, which rejects unknown arguments but ignores unknown variables."""
     options = {
         "SECRET_FILE": f"{SECRET_DIR}/{names.SECRET_FILE}",
         "CORS_ORIGINS": cluster.spec.config.get("cors_origins"),
@@ -138,7 +142,8 @@ def _container(gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
 
 
 def _files(cluster: Cluster, gateway: GatewaySpec, *, is_tls: bool) -> dict[str, Object]:
-    """The volumes, by their folder. Pods start even without the key of the model's server."""
+    """Build the gateway's volumes, by mount path. Pods start even if the model server's API key is
+    missing."""
     own = [{"key": names.GATEWAY_SECRET, "path": names.SECRET_FILE}]
     secrets = names.secrets(cluster.metadata.name)
     found = {SECRET_DIR: pods.secret_volume("gateway-secret", secrets, items=own)}

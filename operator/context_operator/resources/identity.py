@@ -30,7 +30,8 @@ _key_lines = msgspec.json.Decoder(StoredKey)
 
 
 def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object:
-    """ConfigMap NAME-identity. Create it once, and never replace it."""
+    """Build the ConfigMap that holds the cluster's id and whether it has been bootstrapped. Create
+    it once, and never replace it."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -45,15 +46,15 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
 
 
 def default_image(cluster: Cluster, known: Object) -> str:
-    """The image for a spec that names none; empty if none was needed yet. The status has a copy, in
-    case the identity `known` was lost."""
+    """Return the default image recorded in the identity ConfigMap, or an empty string if none was
+    needed yet. Falls back to the copy in the status, in case the ConfigMap was lost."""
     data = known.get("data") or {}
     return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
 
 
 def secrets(cluster: Cluster, cluster_secret: str, operator_secret: str) -> Object:
-    """Secret NAME-cluster: the secret with which nodes authenticate each other, and the operator's
-    key."""
+    """Build the Secret with the operator's API key and the secret with which nodes authenticate
+    each other."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -68,12 +69,12 @@ def secrets(cluster: Cluster, cluster_secret: str, operator_secret: str) -> Obje
 
 
 def operator_key(operator_secret: str) -> str:
-    """The operator's API key."""
+    """Format the operator's API key from its secret part."""
     return f"cs_{OPERATOR_KEY_ID}_{operator_secret}"
 
 
 def backup_key(cluster: Cluster, operator_key: str) -> Object:
-    """Secret NAME-job-key: the key of the Jobs that back up and restore."""
+    """Build the Secret with the API key of backup and restore Jobs."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -83,7 +84,8 @@ def backup_key(cluster: Cluster, operator_key: str) -> Object:
 
 
 def _backup_key(operator_key: str) -> str:
-    """It follows from the operator's key, so the nodes accept it before the first Job needs it."""
+    """Derive the backup Jobs' API key from the operator's key, so that the nodes can accept it
+    before the first Job needs it."""
     secret = hmac.new(operator_key.encode(), BACKUP_KEY_ID.encode(), "sha256").hexdigest()
     return f"cs_{BACKUP_KEY_ID}_{secret}"
 
@@ -91,8 +93,8 @@ def _backup_key(operator_key: str) -> str:
 def api_key(
     cluster: Cluster, key_id: str, client_secret: str, previous: Sequence[str] = ()
 ) -> Object:
-    """Secret NAME-api-key: a key with the scopes read and write. `previous`: lines of keys that
-    stay valid."""
+    """Build the Secret with the generated API key for clients, which can read and write. `previous`
+    holds the key file lines of older keys that stay valid."""
     kept = {names.KEYS_FILE: "".join(line + "\n" for line in previous)} if previous else {}
     return {
         "apiVersion": "v1",
@@ -105,8 +107,8 @@ def api_key(
 
 
 def policy_list(cluster: Cluster, known: dict[str, str]) -> Object:
-    """ConfigMap NAME-policies: the names of the policies that came from resources. It is kept as
-    long as the nodes' copies."""
+    """Build the ConfigMap that lists which of the nodes' policies came from ContextPolicy
+    resources. It is kept as long as the volumes are."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -118,7 +120,8 @@ def policy_list(cluster: Cluster, known: dict[str, str]) -> Object:
 
 
 def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
-    """Secret NAME-compactor-keys: the encoded keys of the policies' endpoints, by policy."""
+    """Build the Secret with the API keys of the policies' models and webhooks. `keys` maps policy
+    names to base64 values."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -128,13 +131,14 @@ def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
 
 
 def is_owned(cluster: Cluster) -> bool:
-    """Whether objects that are kept with the volumes are deleted with the cluster."""
+    """Return whether deleting the cluster also deletes its id and secrets. They follow the
+    retention policy of the volumes."""
     return cluster.spec.storage.retention_policy.when_deleted == "Delete"
 
 
 def keys(cluster: Cluster, lines: list[str], issued: Sequence[str] = ()) -> Object:
-    """Secret NAME-keys: the key file of the nodes, which contains only hashes. `issued`: those of
-    its lines that belong to ContextKeys."""
+    """Build the Secret with the nodes' key file, which contains only hashes of API keys. `issued`
+    holds the lines that belong to ContextKeys."""
     ids = {names.CONTEXT_KEYS: " ".join(parse_line(line).id for line in issued)}
     return {
         "apiVersion": "v1",
@@ -173,8 +177,8 @@ def key_line(name: str, plain: str) -> str:
 
 
 def parse_line(line: str) -> StoredKey:
-    """A line of the key file. It is checked as strictly as by the nodes, because a node does not
-    start with an invalid one. Raises `msgspec.DecodeError`."""
+    """Parse a line of the key file as strictly as the nodes do, because an invalid line keeps a
+    node from starting. Raises `msgspec.DecodeError`."""
     key = _key_lines.decode(line)
     if not HASH.fullmatch(key.hash):
         raise msgspec.ValidationError("the hash is not `sha256:` and 64 hex digits")
@@ -192,8 +196,11 @@ def client_lines(file: str) -> list[str]:
 
 
 def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
-    """The key file with the keys of backups and of the operator. It has the operator's twice: the
-    second id depends on the other lines, so a node that accepts it has read exactly this file."""
+    """Append the API keys of the backup Jobs and the operator to a key file.
+
+    The operator's key is added a second time as a probe, under an id that is a hash of `lines`. A
+    node that accepts the probe has loaded exactly this file.
+    """
     probe = f"{OPERATOR_KEY_ID}-{short_hash(*lines)}"
     return [
         *lines,
@@ -206,7 +213,7 @@ def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
 
 
 def is_reserved(key_id: str) -> bool:
-    """Whether `with_operator` may use this id."""
+    """Return whether a key id is reserved for the operator or its backup Jobs."""
     return key_id == BACKUP_KEY_ID or key_id.partition("-")[0] == OPERATOR_KEY_ID
 
 
@@ -216,7 +223,8 @@ def is_generated(key_id: str) -> bool:
 
 
 def probe_key(operator_key: str, file: str) -> str:
-    """The operator's key with the second id; empty if the key file has none."""
+    """Return the API key that a node accepts only once it has loaded this key file, or an empty
+    string if the file has no such key."""
     ids = [_key_lines.decode(line).id for line in file.splitlines()]
     found = next((one for one in ids[::-1] if one.startswith(f"{OPERATOR_KEY_ID}-")), "")
     return _renamed(operator_key, found) if found else ""
@@ -227,13 +235,13 @@ def _renamed(key: str, key_id: str) -> str:
 
 
 def short_hash(*texts: str) -> str:
-    """16 hexadecimal digits."""
+    """Hash the texts to 16 hexadecimal digits."""
     return hashlib.sha256("\n".join(texts).encode()).hexdigest()[:16]
 
 
 def key_lines(entries: dict[str, str]) -> list[str]:
-    """The key file for a user's Secret: the lines of `keys.jsonl`, and one for every other entry,
-    which is a plain key. Raises `BadKeys`."""
+    """Convert a Secret of API keys to lines of the nodes' key file. The entry `keys.jsonl` already
+    holds such lines, and every other entry is a plaintext key. Raises `BadKeys`."""
     lines = []
     for name, text in sorted(entries.items()):
         if name != names.KEYS_FILE:

@@ -7,7 +7,8 @@ from context_operator.resources.spec import Cluster, Object
 
 
 def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
-    """PodMonitor NAME. Each pod is scraped with its own scheme."""
+    """Build the nodes' PodMonitor. Each pod is scraped over HTTP or HTTPS, whichever it currently
+    serves."""
     name = cluster.metadata.name
     return {
         "apiVersion": "monitoring.coreos.com/v1",
@@ -45,7 +46,7 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
 
 
 def gateway_monitor(cluster: Cluster, *, is_tls: bool) -> Object:
-    """PodMonitor NAME-gateway."""
+    """Build the gateway's PodMonitor."""
     monitoring, tls = cluster.spec.monitoring, _over_tls(cluster) if is_tls else {}
     endpoint = {"port": "http", "interval": _interval(cluster), **tls}
     return {
@@ -60,7 +61,8 @@ def gateway_monitor(cluster: Cluster, *, is_tls: bool) -> Object:
 
 
 def rules(cluster: Cluster) -> Object:
-    """PrometheusRule NAME: the alerts. They link to the runbook that the nodes serve."""
+    """Build the PrometheusRule with the cluster's alerts. They link to the runbook that the nodes
+    serve."""
     meta, spec = cluster.metadata, cluster.spec
     host = f"{meta.name}.{meta.namespace}.svc:{names.CLIENT_PORT}"
     runbook = f"{'https' if spec.is_tls else 'http'}://{host}/runbook"
@@ -80,9 +82,9 @@ def rules(cluster: Cluster) -> Object:
 
 
 def target(cluster: Cluster) -> alerts.Target:
-    """What the alerts and the dashboard need to know of a cluster."""
+    """Collect the facts about a cluster that its alerts and dashboard depend on."""
     meta, spec = cluster.metadata, cluster.spec
-    # Also while it is suspended, which is easily forgotten.
+    # A suspended schedule still alerts, because it is easy to forget to resume it.
     schedule = spec.backup and spec.backup.schedule
     age_s_max = backup_age_s_max(schedule) if schedule else None
     labels = spec.monitoring.alert_labels
@@ -93,12 +95,14 @@ def target(cluster: Cluster) -> alerts.Target:
 
 
 def _cluster_label(cluster: Cluster) -> Object:
-    """The label by which the dashboard for all clusters finds the gateways of some nodes."""
+    """Build the relabeling that adds the cluster's name to metrics, so that the dashboard can match
+    gateways to their nodes."""
     return {"targetLabel": "context_cluster", "replacement": cluster.metadata.name}
 
 
 def _over_tls(cluster: Cluster) -> Object:
-    """The fields of an endpoint with TLS. The gateway has the nodes' certificate."""
+    """Build the TLS settings of a scrape endpoint. They also fit the gateway, which uses the nodes'
+    certificate."""
     meta = cluster.metadata
     authority = {"configMap": {"name": names.authority(meta.name), "key": "ca.crt"}}
     trusts = {"ca": authority, "serverName": f"{meta.name}.{meta.namespace}.svc"}
@@ -106,7 +110,8 @@ def _over_tls(cluster: Cluster) -> Object:
 
 
 def _problems(cluster: Cluster) -> tuple[str, ...]:
-    """Those of `alerts.STATUS_ALERTS` that the status has."""
+    """Return the names of the alerts for the backup and restore problems in the cluster's
+    status."""
     phase = (cluster.status.get("restore") or {}).get("phase")
     found = backup_jobs.problems(cluster, cluster.status.get("backup") or {})
     if phase in ("Pending", "Running", "Failed"):

@@ -16,7 +16,8 @@ KEYS_FILE = "keys.jsonl"
 SECRET_DIR = "/etc/contextstore/cluster"
 SECRET_FILE = "secret"
 GATEWAY_SECRET = "gateway-secret"
-"""The entry of the Secret `secrets` with which all gateways make their ids."""
+"""The name of the Secret entry from which all of a cluster's gateways derive the ids that they
+generate."""
 ARCHIVE_DIR = "/etc/contextstore/archive"
 ARCHIVE_FILE = "uri"
 TLS_DIR = "/etc/contextstore/tls"
@@ -29,13 +30,16 @@ FOR_KEYS = f"{GROUP}/for-keys"
 """Label of a Secret that ContextKeys may use. Without it, anyone who may create a ContextKey could
 have any API key of the namespace copied to an app."""
 KEY_RECORD = f"{GROUP}/key-record"
-"""Annotation of a ContextKey's Secret: a `context_key.Record` as JSON."""
+"""Annotation of a ContextKey's Secret: a JSON copy of part of the status, which survives a
+restore."""
 SECRET_HASH = f"{GROUP}/secret-hash"
-"""Annotation of a ContextKey: the hash of the key and the record in its Secret."""
+"""Annotation of a ContextKey: a hash of its Secret, which proves after a restore that the two
+belong together."""
 CONTEXT_KEYS = f"{GROUP}/context-keys"
 """Annotation of the nodes' key file: the ids that belong to ContextKeys, separated by spaces."""
 SEEN_AS = f"{GROUP}/seen-as"
-"""Annotation of a cluster: NAME/UID. A saved copy of the cluster has another uid."""
+"""Annotation of a cluster: its name and uid, as NAME/UID. A different uid shows that the resource
+was restored from a backup."""
 SINCE = f"{GROUP}/since"
 """Annotation of the nodes' certificate: the time of its last change."""
 RESTART_HASH = f"{GROUP}/restart-hash"
@@ -47,10 +51,11 @@ FILES = f"{GROUP}/files"
 """Annotation of a pod: a hash of its mounted credentials. A change makes kubelet update the files
 at once, not after a minute."""
 WOKEN = f"{GROUP}/woken"
-"""Annotation of a StatefulSet: the time at which it lacked a pod or claim for too long."""
+"""Annotation of a StatefulSet: a timestamp that the operator updates to make Kubernetes retry
+creating a pod or claim."""
 HIBERNATED = f"{GROUP}/hibernated-replicas"
-"""Annotation of a StatefulSet without pods: the number that it had. The volumes do not show it,
-because those of removed pods may be kept."""
+"""Annotation of a hibernating StatefulSet: how many pods it had before. Counting volumes would not
+do, because scaled-down pods may have left theirs behind."""
 STORAGE_CLASS = f"{GROUP}/storage-class"
 """Annotation of a claim that the StatefulSet created: `storage.storageClassName` at that time.
 Kubernetes fills in the default class, so the claim's own field does not show it."""
@@ -68,18 +73,19 @@ ROTATE_SECRET = f"{GROUP}/rotateSecret"
 """Annotation of a cluster: a new value changes the secret with which its nodes authenticate each
 other. On the Secret: the last value that was handled."""
 EARLIER_REQUESTS = f"{GROUP}/earlier-requests"
-"""Annotation of the StatefulSet or the Secret: hashes of the earlier values of `RESTARTED_AT` or
-`ROTATE_SECRET`, separated by spaces."""
+"""Annotation with the hashes of the restart or secret rotation requests that were already handled,
+separated by spaces. It keeps a reverted value from counting as a new request."""
 RESTART_RECORDS = (RESTARTED_AT, ROLLED_AT, EARLIER_REQUESTS)
 """The annotations with which a StatefulSet records requests for restarts."""
 SCHEDULED = f"{GROUP}/scheduled"
-"""Label of the CronJob's Jobs, and of the ContextBackups that replace them."""
+"""Label of the Jobs and ContextBackups that come from the backup schedule."""
 SCHEDULED_FOR = f"{GROUP}/scheduled-for"
 """Annotation of a scheduled ContextBackup: the uid of its cluster."""
 ERASURES_TO = f"{GROUP}/erasures-to"
-"""Annotation of a Job that saves the records of erasures: its destination."""
+"""Annotation of a Job that records which data was erased: the backup destination that it writes
+to."""
 RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
-"""Annotations of the Job that restores: the uid of the cluster's identity, and a hash of the
+"""Annotations of a restore Job: the uid of the cluster's identity ConfigMap, and a hash of the
 settings and Secrets that the Job was created with."""
 RESTORED = f"{GROUP}/restored"
 """A label that no pod has. The clients' Service selects it until the restore is complete."""
@@ -90,90 +96,94 @@ NOT_PRUNED = {
     "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
     "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
 }
-"""Annotations of an object without an owner. If Argo CD tracks by the label
-`app.kubernetes.io/instance`, it takes such an object for one that was removed from Git."""
+"""Annotations that keep Argo CD from deleting an object without an owner. When Argo CD tracks by
+the label `app.kubernetes.io/instance`, it assumes that such an object was removed from Git."""
 BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
-"""Entry of the identity, and field of the status: the image for a spec that names none."""
+"""The key, in the identity ConfigMap and in the status, of the image to use if the spec sets
+none."""
 RESTORE, RESTORE_PENDING = "restore", "pending"
-"""Entry of the identity of a cluster from a backup: pending, and later the result as JSON."""
+"""The key in the identity ConfigMap that tracks a restore, and its initial value. The result later
+replaces that value, as JSON."""
 SERVED_UID = "servedUid"
-"""Entry of the identity: the uid of the last ContextCluster whose nodes had the data."""
+"""The key in the identity ConfigMap for the uid of the last ContextCluster whose nodes served the
+data."""
 
 
 def peers(cluster: str) -> str:
-    """The headless Service."""
+    """Return the name of the headless Service through which nodes find each other."""
     return f"{cluster}-peers"
 
 
 def identity(cluster: str) -> str:
-    """The ConfigMap with the cluster's id. While it exists, no new cluster is started."""
+    """Return the name of the ConfigMap with the cluster's id, which guards against bootstrapping
+    twice."""
     return f"{cluster}-identity"
 
 
 def secrets(cluster: str) -> str:
-    """The Secret with the credentials of nodes and operator."""
+    """Return the name of the Secret with the nodes' and the operator's credentials."""
     return f"{cluster}-cluster"
 
 
 def api_key(cluster: str) -> str:
-    """The Secret with the generated key for clients."""
+    """Return the name of the Secret with the generated API key for clients."""
     return f"{cluster}-api-key"
 
 
 def keys(cluster: str) -> str:
-    """The Secret with the hashes of all keys, which pods mount."""
+    """Return the name of the Secret with the hashes of all API keys, which pods mount."""
     return f"{cluster}-keys"
 
 
 def tls(cluster: str) -> str:
-    """The Secret with the certificate that pods show to clients. Not NAME-tls, because users often
-    have a Secret of that name."""
+    """Return the name of the Secret with the certificate that pods present to clients. It is not
+    NAME-tls, because users often have a Secret of that name."""
     return f"{cluster}-node-tls"
 
 
 def authority(cluster: str) -> str:
-    """The ConfigMap with the authorities that clients should trust."""
+    """Return the name of the ConfigMap with the CA certificates that clients should trust."""
     return f"{cluster}-ca"
 
 
 def authority_key(cluster: str) -> str:
-    """The Secret with the key of the authority of mode SelfSigned."""
+    """Return the name of the Secret with the CA's private key in TLS mode SelfSigned."""
     return f"{cluster}-ca-key"
 
 
 def peer_tls(cluster: str) -> str:
-    """The Secret with the certificate that pods show to each other."""
+    """Return the name of the Secret with the certificate that nodes present to each other."""
     return f"{cluster}-peer-tls"
 
 
 def peer_authority_key(cluster: str) -> str:
-    """The Secret with the key of the authority that signs `peer_tls`."""
+    """Return the name of the Secret with the CA for connections between nodes."""
     return f"{cluster}-peer-authority"
 
 
 def issued(cluster: str) -> str:
-    """The Secret into which cert-manager writes the certificate."""
+    """Return the name of the Secret into which cert-manager writes the certificate."""
     return f"{cluster}-cert-manager"
 
 
 def dashboard(cluster: str) -> str:
-    """The ConfigMap with the Grafana dashboard."""
+    """Return the name of the ConfigMap with the Grafana dashboard."""
     return f"{cluster}-dashboard"
 
 
 def policies(cluster: str) -> str:
-    """The ConfigMap with the names of the policies that came from resources."""
+    """Return the name of the ConfigMap that lists the policies created from ContextPolicies."""
     return f"{cluster}-policies"
 
 
 def compactor_keys(cluster: str) -> str:
-    """The Secret with the keys of the policies' endpoints, which pods mount."""
+    """Return the name of the Secret with the API keys of the policies' models and webhooks."""
     return f"{cluster}-compactor-keys"
 
 
 def cluster_secrets(cluster: Cluster) -> set[str]:
-    """The Secrets with credentials that a cluster has or may get."""
+    """Return the names of all Secrets that a cluster uses or may later use for its credentials."""
     own = (secrets, api_key, keys, compactor_keys, backup_key)
     of_tls = (tls, authority_key, issued, peer_tls, peer_authority_key)
     refs = (cluster.spec.auth.api_keys_secret_ref, cluster.spec.tls.secret_ref)
@@ -183,27 +193,28 @@ def cluster_secrets(cluster: Cluster) -> set[str]:
 
 
 def backup_key(cluster: str) -> str:
-    """The Secret with the API key of the Jobs that back up and restore."""
+    """Return the name of the Secret with the API key of backup and restore Jobs."""
     return f"{cluster}-job-key"
 
 
 def backup_schedule(cluster: str) -> str:
-    """The CronJob."""
+    """Return the name of the CronJob that schedules backups."""
     return f"{cluster}-backup"
 
 
 def erasures_schedule(cluster: str) -> str:
-    """The CronJob that saves the records of erasures."""
+    """Return the name of the CronJob that records at the backup destination which data was
+    erased."""
     return f"{cluster}-erasures"
 
 
 def backup_listing(cluster: str) -> str:
-    """The CronJob from which the plugin makes a Job that lists the backups."""
+    """Return the name of the CronJob that the kubectl plugin uses to list backups."""
     return f"{cluster}-listing"
 
 
 def backup_job(cluster: str, digest: str) -> str:
-    """The Job of the ContextBackup with this hash."""
+    """Return the name of a ContextBackup's Job. `digest` is a hash of the resource's uid."""
     return f"{cluster}-backup-{digest[:10]}"
 
 
@@ -212,17 +223,17 @@ def restore_job(cluster: str) -> str:
 
 
 def job_policy(cluster: str) -> str:
-    """The NetworkPolicy of the Jobs' pods."""
+    """Return the name of the NetworkPolicy for backup and restore Jobs."""
     return f"{cluster}-jobs"
 
 
 def gateway(cluster: str) -> str:
-    """The Deployment of the gateway, and all its other objects."""
+    """Return the name of the gateway's Deployment, which its other objects share."""
     return f"{cluster}-gateway"
 
 
 def pull_secret(cluster: str, original: str) -> str:
-    """The cluster's copy of one of the operator's image pull secrets."""
+    """Return the name of the cluster's copy of one of the operator's image pull secrets."""
     return f"{cluster}-pull-{original}"
 
 
@@ -231,17 +242,18 @@ def pod(cluster: str, ordinal: int) -> str:
 
 
 def probe(cluster: str) -> str:
-    """The pod that searches a free machine."""
+    """Return the name of the pod that tests whether a machine is free."""
     return f"{cluster}-probe"
 
 
 def claim(cluster: str, ordinal: int) -> str:
-    """The volume claim of a pod."""
+    """Return the name of a pod's volume claim."""
     return f"{DATA_VOLUME}-{cluster}-{ordinal}"
 
 
 def parse_ordinal(cluster: str, name: str) -> int | None:
-    """The ordinal of a pod; None if the name belongs to no pod of the cluster."""
+    """Return the number at the end of a pod's name, or None if the pod is not one of the cluster's
+    nodes."""
     text = name.removeprefix(f"{cluster}-")
     return int(text) if text != name and text.isascii() and text.isdigit() else None
 
@@ -252,7 +264,7 @@ def host(cluster: str, namespace: str, ordinal: int) -> str:
 
 
 def client_url(cluster: Cluster, *, is_tls: bool) -> str:
-    """The URL of the Service."""
+    """Return the URL at which apps reach the cluster's Service."""
     meta = cluster.metadata
     return f"{'https' if is_tls else 'http'}://{meta.name}.{meta.namespace}.svc:{CLIENT_PORT}"
 
@@ -306,7 +318,8 @@ def metadata(
     more_labels: Mapping[str, str] = {},
     annotations: Mapping[str, str] = {},
 ) -> dict[str, Any]:
-    """Metadata of an object. Owned objects are deleted with the cluster."""
+    """Build the metadata for one of a cluster's objects. With `is_owned`, the object is deleted
+    with the cluster."""
     meta = cluster.metadata
     found = inherit(cluster, {**more_labels, **labels(meta.name)}, annotations, is_owned=is_owned)
     if is_owned:
@@ -326,8 +339,8 @@ def inherit(
     *,
     is_owned: bool = True,
 ) -> dict[str, Any]:
-    """`labels` and `annotations` of an object or a template: its own over those of
-    `spec.inheritedMetadata`. A key that has a meaning for the operator is never inherited."""
+    """Merge an object's own labels and annotations with `spec.inheritedMetadata`. The object's own
+    values win, and keys that the operator uses are never inherited."""
     given, reserved = cluster.spec.inherited_metadata, labels(cluster.metadata.name)
     found: dict[str, Any] = {}
     record = []
@@ -344,8 +357,8 @@ def inherit(
 
 
 def owners(cluster: Cluster, *, is_owned: bool) -> list[dict[str, Any]]:
-    """The `ownerReferences` of an object that is deleted with the cluster, or of one that is
-    kept."""
+    """Build an object's `ownerReferences`: the cluster if `is_owned`, or none so that the object
+    outlives it."""
     return [owner(cluster)] if is_owned else []
 
 

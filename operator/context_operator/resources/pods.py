@@ -6,7 +6,7 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 GROUP_ID = 10001
-"""Group of the image's user. Without it, the user could not write to the volumes."""
+"""The group id of the image's user. Pods need it as their `fsGroup` to write to their volumes."""
 
 
 def template(
@@ -18,11 +18,11 @@ def template(
     *,
     assigns_user: bool,
 ) -> Object:
-    """A pod that meets the restricted Pod Security Standard, has the additions of `podTemplate`,
-    and may run where the nodes may.
+    """Build a pod template that meets the restricted Pod Security Standard, with the user's
+    `podTemplate` additions and scheduling rules.
 
-    `container` runs our image, and `own` has the other fields of this kind of pod. `assigns_user`:
-    whether Kubernetes assigns its user and group, as OpenShift does.
+    `container` is the main container, and `own` holds further fields of the pod's spec.
+    `assigns_user` is true if the platform chooses the pod's user and group, as OpenShift does.
     """
     name, spec, given = cluster.metadata.name, cluster.spec, cluster.spec.pod_template
     volumes = [*own.get("volumes", ()), *given.volumes]
@@ -30,7 +30,8 @@ def template(
     mountable = {volume["name"] for volume in volumes}
 
     def fitting(containers: list[Object]) -> list[Object]:
-        """Those that mount a volume of the nodes, such as `data`, are only for the nodes."""
+        """Leave out the user's containers that mount a volume which only nodes have, such as
+        `data`, unless this pod is a node."""
         return [
             one
             for one in containers
@@ -72,7 +73,8 @@ def template(
 
 
 def secret_volume(name: str, secret: str, **more: object) -> Object:
-    """A Secret as files, so that running pods get its changes."""
+    """Build a volume for a Secret. Unlike environment variables, its files are updated in running
+    pods."""
     return {"name": name, "secret": {"secretName": secret, **more, "defaultMode": 0o440}}
 
 

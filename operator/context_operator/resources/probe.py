@@ -1,4 +1,5 @@
-"""The pod of `machine_probe.py`. It needs what a node needs, has no volume, and ends at once."""
+"""Builds the pod that tests for a free machine. It has a node's scheduling requirements but no
+volume, and exits at once."""
 
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
@@ -12,8 +13,8 @@ LABELS = {
 
 
 def probe_pod(cluster: Cluster, template: Object) -> Object:
-    """Pod NAME-probe, from the template of the nodes' pods. It fits only on a machine without
-    one of them, and no selector of the cluster matches it."""
+    """Build the probe pod from the nodes' pod template. It can be scheduled only on a machine
+    without one of the cluster's nodes, and none of the cluster's selectors match it."""
     name, pod = cluster.metadata.name, template["spec"]
     node = pod["containers"][0]
     container = {field: node[field] for field in CONTAINER_FIELDS if field in node}

@@ -8,7 +8,8 @@ from itertools import pairwise, takewhile
 from cronsim import CronSim, CronSimError
 
 GRACE_S_MIN, GRACE_S_MAX = 10 * 60, 2 * 3600
-"""Time for the backup itself. Between these limits it is as long as the gap."""
+"""Bounds on the time that a backup may take before it is overdue. Within them, it gets the longest
+interval of its schedule."""
 
 _NAMED = {
     "@hourly": "0 * * * *",
@@ -21,15 +22,17 @@ _NAMED = {
 }
 _UNITS_S = {"h": 3600, "m": 60, "s": 1}
 _START = datetime.fromisoformat("2024-01-01")
-"""Fixed, so that the same spec always gives the same rules."""
+"""The date from which schedules are evaluated. It is fixed, so that the same spec always gives the
+same alert rules."""
 
 _DAY, _YEARS = timedelta(days=1), timedelta(days=5 * 365)
 
 
 @lru_cache(maxsize=256)
 def backup_age_s_max(schedule: str) -> int | None:
-    """The longest time between two runs, and time for the backup. None if the schedule is not
-    understood, or has no two runs in five years."""
+    """Return the age at which the last backup is overdue: the schedule's longest interval, plus
+    time for the backup to run. Returns None if the schedule is not understood or runs less than
+    twice in five years."""
     try:
         gap_s = int(_longest_gap_s(schedule.strip()))
     except (CronSimError, ValueError):

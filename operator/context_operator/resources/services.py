@@ -7,8 +7,8 @@ HTTP = {"name": "http", "port": names.CLIENT_PORT, "targetPort": "http", "protoc
 
 
 def peers(cluster: Cluster) -> Object:
-    """Service NAME-peers, headless. It includes pods that are not ready, because nodes need each
-    other to become ready."""
+    """Build the headless Service through which nodes find each other. It includes unready pods,
+    because nodes need each other to become ready."""
     name = cluster.metadata.name
     return {
         "apiVersion": "v1",
@@ -32,7 +32,7 @@ def peers(cluster: Cluster) -> Object:
 
 
 def client(cluster: Cluster, *, is_restoring: bool = False) -> Object:
-    """Service NAME for clients, with all ready nodes; with none during a restore."""
+    """Build the Service for clients. It selects all ready nodes, or none during a restore."""
     name, spec = cluster.metadata.name, cluster.spec.service
     selector = {**names.selector(name), **({names.RESTORED: "true"} if is_restoring else {})}
     return {
@@ -44,7 +44,8 @@ def client(cluster: Cluster, *, is_restoring: bool = False) -> Object:
 
 
 def service_account(cluster: Cluster) -> Object:
-    """ServiceAccount NAME, without permissions: nodes do not use the Kubernetes API."""
+    """Build the pods' ServiceAccount. It has no permissions, because nodes do not use the
+    Kubernetes API."""
     return {
         "apiVersion": "v1",
         "kind": "ServiceAccount",

@@ -6,8 +6,8 @@ from context_operator.resources.spec import Cluster, Object
 
 PREFIX = "CONTEXTSTORE_"
 JOINED_FIRST = 3
-"""Number of peers that a new pod asks for admission. It is fixed, so that scaling restarts no
-pod."""
+"""How many pods a new node contacts to join the cluster. The number is fixed, so that scaling
+changes no pod's settings."""
 
 
 def environment(cluster: Cluster) -> list[Object]:
@@ -23,7 +23,7 @@ def environment(cluster: Cluster) -> list[Object]:
 
 
 def tls_files(cluster: Cluster) -> dict[str, str]:
-    """The settings of TLS: always between nodes, and for clients on request."""
+    """Return the nodes' TLS settings. TLS is always on between nodes, and optional for clients."""
     for_clients = {
         "tls_cert_file": f"{names.TLS_DIR}/tls.crt",
         "tls_key_file": f"{names.TLS_DIR}/tls.key",
@@ -37,7 +37,7 @@ def tls_files(cluster: Cluster) -> dict[str, str]:
 
 
 def archive(cluster: Cluster) -> dict[str, str]:
-    """The settings of the archive; empty without one."""
+    """Return the node settings for the Postgres archive, or {} if there is no archive."""
     postgres = cluster.spec.archive.postgres
     if postgres is None:
         return {}

@@ -79,7 +79,8 @@ class ObjectStorage(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_d
 class FilesSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     object_storage: ObjectStorage | None = None
     abandon_url: str | None = None
-    """Only the rules of the CRD read it."""
+    """The URL of a bucket that the user agrees to stop using. Only the CRD's validation rules read
+    this field."""
 
 
 class Retention(_SpecPart, frozen=True, rename="camel", kw_only=True):
@@ -131,7 +132,8 @@ class ArchiveSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     postgres: PostgresSpec | None = None
     tail_keep: int | None = None
     abandon_schema: str | None = None
-    """Only the rules of the CRD read it."""
+    """The archive schema that the user agrees to stop using. Only the CRD's validation rules read
+    this field."""
 
 
 class SecretEntry(_SpecPart, frozen=True, rename="camel"):
@@ -246,8 +248,9 @@ class PodTemplate(_SpecPart, frozen=True, rename="camel", kw_only=True):
     annotations: dict[str, str] = {}
     service_account_name: str | None = None
     termination_grace_period_seconds: int = 30
-    """A stop takes about 8 s: 5 s for load balancers, then leaders move and requests end. A killed
-    node loses nothing. Kubernetes waits for half of this time before it deletes a namespace."""
+    """How long a pod may take to stop. A node needs about 8 s, of which 5 s are for load balancers,
+    and loses nothing if it is killed. Kubernetes waits for half of this time before it deletes a
+    namespace."""
     env: list[Object] = []
     containers: list[Object] = []
     init_containers: list[Object] = []
@@ -309,7 +312,8 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
     @property
     def factor(self) -> int:
-        """Number of voters of each shard, unless `scaling.keep_factor` keeps more."""
+        """The replication factor that the spec asks for. The default is 3, or 1 with fewer than
+        three nodes. `scaling.keep_factor` may keep a higher one."""
         if self.shards.replication_factor is not None:
             return self.shards.replication_factor
         most = min(FACTOR_DEFAULT_MAX, self.replicas)
@@ -358,19 +362,19 @@ class SummarizeSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     prompt: str | None = None
 
     def config(self) -> Object:
-        """Its part of the policy's config."""
+        """Return the fields that the summary model adds to the policy's `config`."""
         fields = {"endpoint": self.endpoint, "model": self.model, "api": self.api}
         return fields if self.prompt is None else {**fields, "prompt": self.prompt}
 
 
 class WebhookSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """The endpoint that replaces messages for a policy."""
+    """The webhook that a policy calls to compact messages."""
 
     url: str
     secret_ref: SecretEntry | None = None
 
     def config(self) -> Object:
-        """Its part of the policy's config."""
+        """Return the fields that the webhook adds to the policy's `config`."""
         return {"url": self.url}
 
 
@@ -394,16 +398,16 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
     @property
     def secret_ref(self) -> SecretEntry | None:
-        """The key for its endpoint."""
+        """The Secret entry with the API key of the policy's summary model or webhook, if any."""
         called = self.summarize or self.webhook
         return None if called is None else called.secret_ref
 
     def body(self, name: str) -> Object:
-        """The request body for `PUT /v1/policies/{name}`. On the nodes, the file with the policy's
-        key has the policy's name."""
+        """Build the request body for `PUT /v1/policies/{name}`."""
         called = self.summarize or self.webhook
         config = {**self.config, **({} if called is None else called.config())}
         if self.secret_ref is not None:
+            # The nodes find the API key in a mounted file that is named after the policy.
             config["key"] = name
         fields = {
             "strategy": self.strategy,

@@ -26,8 +26,8 @@ class Chosen:
 
 
 def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
-    """StatefulSet NAME. With `OnDelete`, a changed template affects a pod only after the operator
-    deletes the pod."""
+    """Build the nodes' StatefulSet. It uses `OnDelete`, so a changed template affects a pod only
+    after the operator deletes that pod."""
     meta, spec = cluster.metadata, cluster.spec
     retention = spec.storage.retention_policy
     claim: Object = {
@@ -49,10 +49,12 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
         "spec": {
             "replicas": chosen.replicas,
             "serviceName": names.peers(meta.name),
+            # Nodes need each other to become ready, so they cannot start one by one.
             "podManagementPolicy": "Parallel",
             "updateStrategy": {"type": "OnDelete"},
             RETENTION: {
                 "whenDeleted": retention.when_deleted,
+                # Hibernation scales to zero, and must never delete the volumes.
                 "whenScaled": retention.when_scaled if chosen.replicas else "Retain",
             },
             "selector": {"matchLabels": names.selector(meta.name)},
@@ -65,13 +67,15 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
 
 
 def awake_replicas(found: Object) -> int:
-    """The number of pods of an existing StatefulSet; during hibernation, the number before."""
+    """Return a StatefulSet's number of pods or, if it is hibernating, the number that it had
+    before."""
     recorded = (found["metadata"].get("annotations") or {}).get(names.HIBERNATED, "")
     return found["spec"].get("replicas", 1) or (int(recorded) if recorded.isdecimal() else 0)
 
 
 def claim_of(found: Object, ordinal: int) -> Object:
-    """The claim that Kubernetes creates for a pod of an existing StatefulSet."""
+    """Build the volume claim that Kubernetes would create for a StatefulSet's pod, for a dry
+    run."""
     meta, template = found["metadata"], found["spec"]["volumeClaimTemplates"][0]
     at = {"name": names.claim(meta["name"], ordinal), "namespace": meta["namespace"]}
     return {
@@ -83,7 +87,8 @@ def claim_of(found: Object, ordinal: int) -> Object:
 
 
 def pod_of(found: Object, ordinal: int) -> Object:
-    """The pod that Kubernetes creates for an existing StatefulSet, as far as admission cares."""
+    """Build the pod that Kubernetes would create for a StatefulSet, in enough detail for a dry run
+    of admission."""
     meta, template = found["metadata"], found["spec"]["template"]
     at = {"name": names.pod(meta["name"], ordinal), "namespace": meta["namespace"]}
     owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "controller": True}
@@ -99,7 +104,7 @@ def pod_of(found: Object, ordinal: int) -> Object:
 
 
 def template_hash(found: Object) -> str:
-    """The restart hash that an existing StatefulSet gives new pods."""
+    """Return the hash of the settings in an existing StatefulSet's pod template."""
     meta = (found["spec"].get("template") or {}).get("metadata") or {}
     return str((meta.get("annotations") or {}).get(names.RESTART_HASH, ""))
 
@@ -110,8 +115,8 @@ def _annotations(cluster: Cluster, *wanted: str) -> dict[str, str]:
 
 
 def restart_hash(cluster: Cluster, image: str) -> str:
-    """The hash of the user's settings for pods. It excludes parts that only this version of the
-    operator adds, so a newer operator restarts nothing."""
+    """Hash the user's settings for pods. Pods are restarted when this hash changes. It excludes
+    what the operator itself adds, so upgrading the operator restarts nothing."""
     spec = cluster.spec
     postgres = spec.archive.postgres
     # Only what is set, so that clusters without it keep their hash.
@@ -155,7 +160,8 @@ def restart_hash(cluster: Cluster, image: str) -> str:
 
 
 def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) -> Object:
-    """The template of the pods. `assigns_user` as in `Chosen`."""
+    """Build the nodes' pod template. `assigns_user` is true if the platform chooses the pods' user,
+    as OpenShift does."""
     name, spec = cluster.metadata.name, cluster.spec
     own = {
         "terminationGracePeriodSeconds": spec.pod_template.termination_grace_period_seconds,
@@ -277,8 +283,8 @@ def container(cluster: Cluster, image: str) -> Object:
 
 
 def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
-    """The template while the set still has `size` pods. The scheduler ignores those that leave, so
-    a pod that restarts can take the machine of one."""
+    """Adapt the pod template for a scale-down from `size` pods. Its scheduling rules ignore the
+    pods that will be removed, so that a restarted pod can take one of their machines."""
     name, staying = cluster.metadata.name, cluster.spec.replicas
     leaving = {
         "key": "statefulset.kubernetes.io/pod-name",
@@ -294,7 +300,8 @@ def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
 
 
 def placement(cluster: Cluster, selector: Object) -> Object:
-    """The user's rules for the scheduler. By default a pod avoids the pods of `selector`."""
+    """Return the user's affinity and spread rules. By default, the pods that match `selector` are
+    kept apart."""
     return {
         "topologySpreadConstraints": cluster.spec.topology_spread_constraints or spread(selector),
         "affinity": cluster.spec.affinity or apart(selector),

@@ -47,7 +47,7 @@ def hosts(cluster: Cluster) -> list[str]:
 
 
 def secret(cluster: Cluster, name: str, pair: Pair, trust: str, since: str) -> Object:
-    """A certificate that the pods mount. `since` is the time of its last change."""
+    """Build the TLS Secret that pods mount. `since` is the time of its last change."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -58,7 +58,8 @@ def secret(cluster: Cluster, name: str, pair: Pair, trust: str, since: str) -> O
 
 
 def authority(cluster: Cluster, trust: str) -> Object:
-    """ConfigMap NAME-ca: the authorities that clients should trust. It contains no secrets."""
+    """Build the ConfigMap with the CA certificates that clients should trust. It contains no
+    secrets."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -68,8 +69,8 @@ def authority(cluster: Cluster, trust: str) -> Object:
 
 
 def authority_key(cluster: Cluster, name: str, pair: Pair) -> Object:
-    """An authority of the operator, which no pod mounts. Create it once, and never replace its
-    key."""
+    """Build the Secret with a CA's certificate and private key, which no pod mounts. Create it
+    once, and never replace the key."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -79,7 +80,8 @@ def authority_key(cluster: Cluster, name: str, pair: Pair) -> Object:
 
 
 def certificate(cluster: Cluster) -> Object:
-    """Certificate NAME for cert-manager, signed by the user's issuer."""
+    """Build the Certificate resource that asks cert-manager for a certificate from the user's
+    issuer."""
     issuer = cluster.spec.tls.issuer_ref
     name = cluster.metadata.name
     return {

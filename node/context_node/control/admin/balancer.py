@@ -1,8 +1,8 @@
-"""Balances a cluster: reads its state, plans, takes the steps, and repeats.
+"""Balances a cluster in rounds: each reads the cluster's state, plans, and takes the steps.
 
 Runs in the node that leads the system group, and in `contextstore cluster rebalance`. It stores
-nothing between two turns, so it may stop at any moment and another balancer may continue. After a
-refused step, the next turn plans again from the current state.
+nothing between rounds, so it may stop at any moment and another balancer may continue. After a
+rejected step, the next round plans again from the current state.
 """
 
 import asyncio
@@ -30,14 +30,15 @@ from context_node.control.placement.planner import MOVES_MAX, largest_odd, plan
 logger = logging.getLogger("contextstore.balancer")
 
 BUSY_EVERY_S = 0.1
-"""Interval between turns while steps are taken: each may make others possible."""
+"""The pause after a balancing round that took steps. It is short, because each step may enable
+others."""
 
 POLL_EVERY_S = 0.5
-"""Interval between turns while moves are under way or blocked."""
+"""The pause between balancing rounds while replica moves are under way or blocked."""
 
 IDLE_EVERY_S = 30.0
-"""Interval between turns while there is nothing to do and no change is reported. Each turn asks
-every node for the state of all its replicas."""
+"""The pause between balancing rounds while there is nothing to do. It is long, because each round
+asks every node about all its replicas."""
 
 
 class ShardAdmin(Protocol):
@@ -52,7 +53,8 @@ class ShardAdmin(Protocol):
 
 
 class ResidentAdmin(ShardAdmin, Protocol):
-    """The admin calls of the node in which the balancer runs. It acts only while `leads`."""
+    """The admin interface for a balancer that runs inside a node. The balancer acts only while
+    `leads` is true."""
 
     @property
     def leads(self) -> bool: ...
@@ -62,8 +64,8 @@ class ResidentAdmin(ShardAdmin, Protocol):
 async def run(
     admin: ResidentAdmin, moves_max: int = MOVES_MAX, repair_after_s: float = 0.0
 ) -> None:
-    """Balance the cluster whenever this node leads the system group, until cancelled.
-    `repair_after_s` as in `turn`."""
+    """Balance the cluster whenever this node leads the system group, until cancelled. The replicas
+    of a node that is unreachable for `repair_after_s` are replaced, unless that is 0."""
     logged: tuple[str, ...] = ()
     pause_s = POLL_EVERY_S
     while True:
@@ -95,13 +97,12 @@ async def turn(
     only_needed: bool = False,
     repair_after_s: float = 0.0,
 ) -> PlacementPlan | None:
-    """Read the cluster's state once and take the planned steps. Returns the plan, or None if the
-    state cannot be read.
+    """Run one balancing round: read the cluster's state, plan, and take the steps. Returns the
+    plan, or None if the state cannot be read. Failed steps are only logged.
 
-    `report` gets a sentence for each step. With `only_needed`, replicas move only in
-    `shards_in_need`, and not for balance. A refused step is logged, and the next turn plans again.
-    Nodes that are unreachable for `repair_after_s` are replaced (`health/cluster_view.py`); 0:
-    never.
+    `report` is called with a description of each step. With `only_needed`, no replica moves just
+    for balance. The replicas of a node that is unreachable for `repair_after_s` are replaced,
+    unless that is 0.
     """
     try:
         view = await admin.get_cluster()
@@ -158,7 +159,7 @@ def shards_in_need(view: ClusterView) -> set[int]:
 
 
 async def take(admin: ShardAdmin, step: Step) -> None:
-    """Carry out one step."""
+    """Carry out one step of a placement plan through the admin API."""
     match step:
         case AddLearner():
             await admin.add_learner(step.shard, step.node)

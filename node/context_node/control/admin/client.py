@@ -37,8 +37,8 @@ once."""
 ADVICE = "This is not a Context Store node: check the URL, or on Kubernetes the image of the pods."
 
 MESSAGE_CHARS_MAX = 1000
-"""Maximum length of a node's message. The operator copies it to a resource's status, whose size is
-limited."""
+"""Maximum length of a node's error message. The operator copies it to a resource's status, whose
+size is limited."""
 
 
 class AdminError(Exception):
@@ -56,8 +56,8 @@ class NotANode(AdminError):
 
 @dataclass(frozen=True, slots=True)
 class TlsOptions:
-    """The trusted certificates, and the name that the node's certificate must have (None: the
-    URL's)."""
+    """How to verify a node's certificate. `host` is the name that it must be valid for, by default
+    the URL's host."""
 
     context: ssl.SSLContext
     host: str | None = None
@@ -117,56 +117,57 @@ class AdminClient:
         await self.close()
 
     async def get_cluster(self) -> ClusterView:
-        """The whole cluster."""
+        """Fetch the state of all nodes and shards."""
         return self._parse(ClusterView, await self._request("GET", "/cluster"))
 
     async def get_self(self) -> SelfView:
-        """The node that responds."""
+        """Fetch the state of the node that this client is connected to."""
         return self._parse(
             SelfView, await self._request("GET", "/cluster/self", bytes_max=SELF_BYTES_MAX)
         )
 
     async def begin(self, cluster_id: str) -> None:
-        """See `POST /v1/cluster`."""
+        """Bootstrap a new cluster with this id on the node."""
         await self._request("POST", "/cluster", {"cluster_id": cluster_id})
 
     async def cancel_restore(self) -> list[tuple[str, bool]]:
-        """See `DELETE /v1/cluster/restore`. Returns, for each shard, the backup of its newest
-        restore, and whether that is still running."""
+        """Cancel the restore of a backup. Returns, for each shard, the backup of its latest restore
+        and whether that restore is still running."""
         found = self._parse(_RestoreResponse, await self._request("DELETE", "/cluster/restore"))
         return [(one.backup, one.is_running) for one in found.shards]
 
     async def node_policies(self) -> list[NodePolicies]:
-        """The named policies that each node has."""
+        """Fetch the named policies that each node has loaded."""
         return self._parse(_PoliciesResponse, await self._request("GET", "/cluster/policies")).nodes
 
     async def put_policy(self, name: str, body: dict[str, Any]) -> Any:
-        """See `PUT /v1/policies/{name}`. The nodes do not check the policy's key: pods see a
-        changed Secret only after a while, and new contexts need their policy at once."""
+        """Create or replace a named policy. The nodes do not check the API key that it refers to,
+        because pods see a changed Secret only after a while, and new contexts need their policy at
+        once."""
         return await self._request("PUT", f"/policies/{quote(name, safe='')}?check_key=false", body)
 
     async def list_policies(self) -> Any:
-        """See `GET /v1/policies`."""
+        """List the named policies."""
         return await self._request("GET", "/policies")
 
     async def delete_policy(self, name: str) -> None:
-        """See `DELETE /v1/policies/{name}`."""
+        """Delete a named policy."""
         await self._request("DELETE", f"/policies/{quote(name, safe='')}")
 
     async def add_learner(self, shard: int, node: int) -> None:
-        """See `POST /v1/cluster/shards/{shard}/learners`."""
+        """Add a non-voting replica of a shard on a node."""
         await self._step("POST", f"/cluster/shards/{shard}/learners", {"node": node})
 
     async def change_members(
         self, shard: int, promote: tuple[int, ...], remove: tuple[int, ...]
     ) -> None:
-        """See `POST /v1/cluster/shards/{shard}/members`."""
+        """Promote and remove replicas of a shard, given by their ids, in one membership change."""
         await self._step(
             "POST", f"/cluster/shards/{shard}/members", {"promote": promote, "remove": remove}
         )
 
     async def transfer_leader(self, shard: int, node: int) -> None:
-        """See `POST /v1/cluster/shards/{shard}/leader`."""
+        """Transfer a shard's leadership to its replica on a node."""
         await self._step("POST", f"/cluster/shards/{shard}/leader", {"node": node})
 
     async def mark_node(
@@ -177,32 +178,34 @@ class AdminClient:
         draining: bool | None = None,
         removed: bool | None = None,
     ) -> None:
-        """See `PATCH /v1/cluster/nodes/{node}`, where `node` is a name or a number. None changes
-        nothing."""
+        """Cordon, drain or remove a node, given by its name or number. A flag that is None stays as
+        it is."""
         marks = {"cordoned": cordoned, "draining": draining, "removed": removed}
         changes = {name: value for name, value in marks.items() if value is not None}
         await self._step("PATCH", f"/cluster/nodes/{quote(node, safe='')}", changes)
 
     async def set_replication(self, factor: int) -> None:
-        """See `PATCH /v1/cluster`."""
+        """Set the cluster's replication factor."""
         await self._step("PATCH", "/cluster", {"replication_factor": factor})
 
     def set_epoch(self, epoch: int) -> None:
-        """Use this epoch for all further steps."""
+        """Set the fencing token that is sent with further changes. Nodes reject a token older than
+        the newest they have seen."""
         self._epoch = {"epoch": epoch}
 
     async def raise_level(self, level: int) -> None:
-        """See `PATCH /v1/cluster`."""
+        """Raise the cluster's feature level, which finalizes an upgrade."""
         await self._step("PATCH", "/cluster", {"feature_level": level})
 
     async def compare(self, shard: int) -> ShardComparison:
-        """See `POST /v1/cluster/shards/{shard}/compare`."""
+        """Check whether the replicas of a shard have the same state."""
         return self._parse(
             ShardComparison, await self._request("POST", f"/cluster/shards/{shard}/compare")
         )
 
     async def reset_clock(self, shard: int, now_ms: int) -> int:
-        """See `POST /v1/cluster/shards/{shard}/clock`. Returns its `contexts`."""
+        """Reset a shard's clock to `now_ms`. Returns the `contexts` count from the response of
+        `POST /v1/cluster/shards/{shard}/clock`."""
         found = await self._request("POST", f"/cluster/shards/{shard}/clock", {"now_ms": now_ms})
         return self._parse(dict[str, int], found).get("contexts", 0)
 
@@ -254,7 +257,8 @@ class AdminClient:
         return value
 
     async def _read(self, response: aiohttp.ClientResponse, bytes_max: int) -> bytearray:
-        """The body, read in pieces: `ClientResponse.read` decompresses bodies of any size."""
+        """Read a response body of at most `bytes_max`. It is read in pieces, because
+        `ClientResponse.read` would decompress a body of any size."""
         content = bytearray()
         async for piece in response.content.iter_any():
             content += piece

@@ -35,7 +35,7 @@ class ReplicaView(msgspec.Struct, frozen=True):
 
     @property
     def is_broken(self) -> bool:
-        """Whether it must be replaced."""
+        """Whether the replica is missing or corrupt, and so must be replaced."""
         return self.is_missing or self.is_corrupt
 
 
@@ -140,7 +140,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     services: dict[str, ServiceView] = {}
 
     def node_name(self, number: int) -> str:
-        """The name of a node; its number if it is no longer a member."""
+        """Return a node's name, or `node NUMBER` if it has left the cluster."""
         return next((node.name for node in self.nodes if node.number == number), f"node {number}")
 
 
@@ -174,7 +174,8 @@ class NodePolicies(msgspec.Struct, frozen=True):
     replicas: int
     policies: dict[str, int]
     errors: dict[str, str] = {}
-    """By policy, why the last run of its model or webhook on this node failed."""
+    """The error of each policy whose last model or webhook call on this node failed, by policy
+    name."""
 
 
 class ReplicaDigest(msgspec.Struct, frozen=True):
@@ -196,8 +197,8 @@ class ShardComparison(msgspec.Struct, frozen=True):
 
 
 def cluster_info(view: ClusterView) -> ClusterInfo:
-    """The planner's input. A node with a slow or full disk, or a skewed clock, counts as
-    cordoned."""
+    """Convert a view of the cluster to the placement planner's input. A node with a slow or full
+    disk, or a skewed clock, counts as cordoned."""
     unfit = {NodeCondition.DISK_FULL, NodeCondition.CLOCK_SKEW}
     return ClusterInfo(
         nodes=tuple(
@@ -232,12 +233,13 @@ def cluster_info(view: ClusterView) -> ClusterInfo:
 
 
 def secret_name(secret: str) -> str:
-    """The name of a cluster secret in `NodeView.secrets`: 8 hexadecimal digits."""
+    """Return a fingerprint of 8 hexadecimal digits that identifies a cluster secret without
+    revealing it."""
     return hashlib.blake2b(secret.encode(), digest_size=32, person=b"ctxp name").hexdigest()[:8]
 
 
 def bytes_text(number: float) -> str:
-    """A size with its unit, in two or three digits."""
+    """Format a number of bytes for people, such as `1.5 GiB`."""
     for unit in ("B", "KiB", "MiB", "GiB"):
         if number < 1024:
             return f"{number:.1f} {unit}" if unit != "B" and number < 10 else f"{number:.0f} {unit}"
@@ -246,7 +248,8 @@ def bytes_text(number: float) -> str:
 
 
 def lost_nodes(view: ClusterView, after_s: float) -> set[int]:
-    """The numbers of the nodes that no node has reached for `after_s`; none if that is 0."""
+    """Return the numbers of the nodes that have been unreachable for at least `after_s`. If
+    `after_s` is 0, no node counts as lost."""
     return {
         node.number
         for node in view.nodes
@@ -255,13 +258,15 @@ def lost_nodes(view: ClusterView, after_s: float) -> set[int]:
 
 
 def repaired_nodes(view: ClusterView, after_s: float) -> set[int]:
-    """The lost nodes, if live nodes can take their replicas; else none."""
+    """Return the nodes whose replicas should be replaced: those unreachable for `after_s`, provided
+    that the live nodes can take all their replicas."""
     lost = lost_nodes(view, after_s)
     return lost if lost and can_replace(cluster_info(view), lost) else set()
 
 
 def with_repairs(view: ClusterView, after_s: float) -> ClusterView:
-    """The view in which the `repaired_nodes` are draining."""
+    """Return the view with replaceable lost nodes marked as draining, so that the planner moves
+    their replicas elsewhere."""
     lost = repaired_nodes(view, after_s)
     nodes = [replace(node, draining=True) if node.number in lost else node for node in view.nodes]
     return replace(view, nodes=nodes)

@@ -15,39 +15,41 @@ class NodeCondition(StrEnum):
     DATA_LOST = "data_lost"
     """A node of this name has joined with an empty data directory. The old member is gone."""
     RESTARTING = "restarting"
-    """It has ended several times within minutes without being stopped."""
+    """The node has crashed several times within minutes."""
     FAILED = "failed"
-    """It has ended because of an error that it could still report."""
+    """The node has exited because of an error, which it was still able to report."""
     SECRET_MISMATCH = "secret_mismatch"
-    """It does not have the cluster's secret."""
+    """The node does not have the cluster's secret."""
     STALLED = "stalled"
-    """It does not respond although its machine does, or it stands still again and again."""
+    """The node does not respond although its machine does, or it freezes repeatedly."""
     UNREACHABLE = "unreachable"
-    """It cannot be reached."""
+    """The node cannot be reached."""
     PARTITIONED = "partitioned"
-    """It cannot reach a node that others reach."""
+    """The node cannot reach a peer that other nodes can reach."""
     REPLICA_DIVERGED = "replica_diverged"
-    """A replica has another state than those on the other nodes."""
+    """The state of a replica on this node differs from the shard's other replicas."""
     DATA_CORRUPT = "data_corrupt"
     """Files of a replica are damaged, and it has not been replaced yet."""
     REPLICA_STOPPED = "replica_stopped"
     """A replica has stopped because of a fault."""
     FILE_CORRUPT = "file_corrupt"
-    """It has found that the content of a message's file is wrong or lost, and has no other copy."""
+    """The node has found that a file attached to a message is corrupt or lost, and has no other
+    copy."""
     DISK_FULL = "disk_full"
     DISK_LOW = "disk_low"
-    """Its disk is nearly full."""
+    """The node's disk is nearly full."""
     DISK_SLOW = "disk_slow"
     OVERLOADED = "overloaded"
-    """It refuses requests because a limit was reached."""
+    """The node rejects requests because it has reached a limit."""
     CLOCK_SKEW = "clock_skew"
-    """Its clock differs from those of most nodes."""
+    """The node's clock differs from the clocks of most other nodes."""
     FUTURE_TIMESTAMPS = "future_timestamps"
-    """A shard has a time that its clock has not reached yet."""
+    """A shard holds a timestamp that is ahead of the node's clock."""
     CERTIFICATE_EXPIRING = "certificate_expiring"
-    """Its certificate expires soon or has expired."""
+    """The node's certificate expires soon or has expired."""
     MACHINE_MAJORITY = "machine_majority"
-    """With other nodes of its machine, it holds a majority of a shard's replicas."""
+    """The node's machine holds a majority of a shard's replicas, so losing the machine would stop
+    that shard."""
 
 
 ABSENT = frozenset(
@@ -60,7 +62,7 @@ ABSENT = frozenset(
         NodeCondition.UNREACHABLE,
     )
 )
-"""Conditions of a node that may not respond."""
+"""The conditions in which a node may be unable to respond."""
 
 MISSING = frozenset(
     (
@@ -102,7 +104,7 @@ QUORUM_LOST, RESTORING, UNDER_REPLICATED = (
     "a-restore-is-not-complete",
     "shards-are-under-replicated",
 )
-"""Sections for conditions that belong to no single node."""
+"""The runbook sections for problems of the whole cluster rather than of one node."""
 
 
 class Readiness(NamedTuple):

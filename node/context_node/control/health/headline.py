@@ -40,7 +40,7 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
         "machines {} each hold a majority of some shards, with {}",
     ),
 }
-"""For one node, and for several."""
+"""The phrase that describes each node condition, in the singular and the plural."""
 
 _SERVICE_PHRASES = {
     OutsideService.FILES: "the bucket of files is not healthy",
@@ -62,12 +62,13 @@ _ARCHIVE_PHRASES = {
     "not_everywhere": "some nodes have no archive",
     **dict.fromkeys(("unreachable", "stopped"), "the archive is unreachable"),
 }
-"""By `ServiceView.cause`. Other causes need the whole reason, which is in the archive's line."""
+"""A short phrase for each common cause of an archive failure. Other causes get a general phrase,
+and the status gives their details separately."""
 
 
 def headline(view: ClusterView) -> str:
-    """Whether the cluster serves, what is wrong with its nodes and its outside services, and how
-    many replicas its shards have."""
+    """Summarize a cluster's health in one line: whether it serves, what is wrong with its nodes and
+    external services, and how many replicas its shards have."""
     if not view.nodes:
         return "Not serving yet. This node waits for a cluster; its log says why."
     clauses = [_phrase(condition, nodes) for condition, nodes in _by_condition(view).items()]
@@ -84,6 +85,7 @@ def headline(view: ClusterView) -> str:
         count = len(view.nodes)
         clauses = ["all nodes are ready" if count > 1 else f"{view.nodes[0].name} is ready"]
     text = "; ".join([*clauses, _replica_count(view)])
+    # A node's name keeps its case, even at the start of a sentence.
     if not text.startswith(tuple(node.name for node in view.nodes)):
         text = text[0].upper() + text[1:]
     return f"{_state(view)}. {text}."
@@ -100,7 +102,7 @@ def _state(view: ClusterView) -> str:
 
 
 def _by_condition(view: ClusterView) -> dict[NodeCondition, list[NodeView]]:
-    """The nodes with each condition, the worst condition first."""
+    """Group the nodes by their conditions, the worst condition first."""
     found = {
         condition: [node for node in view.nodes if condition in node.conditions]
         for condition in NodeCondition
@@ -166,7 +168,7 @@ def _replica_count(view: ClusterView) -> str:
 
 
 def _without_leader(view: ClusterView) -> str:
-    """Why shards have no leader. It takes a moment to elect one after a node has died."""
+    """Describe the leaderless shards, distinguishing a lost quorum from an election in progress."""
     alive = {node.number for node in view.nodes if node.is_alive}
     leaderless = [shard for shard in view.shards if shard.leader is None and not shard.is_system]
     stuck = 0
@@ -183,7 +185,7 @@ def _without_leader(view: ClusterView) -> str:
 
 
 def reasons(view: ClusterView) -> list[str]:
-    """One line for each node that is not well and whose reason is known."""
+    """Return a line of explanation for each unhealthy node whose problem is known."""
     return [
         f"{node.name}: {node.reason}"
         for node in view.nodes
@@ -197,7 +199,7 @@ def is_healthy(view: ClusterView) -> bool:
 
 
 def sections(view: ClusterView) -> list[str]:
-    """The sections of the runbook for what is wrong, the worst first."""
+    """Return the runbook sections for the cluster's current problems, the worst first."""
     if not view.nodes or _is_beginning(view):
         return []
     found = [conditions.QUORUM_LOST] if view.shards_leaderless else []

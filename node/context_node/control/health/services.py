@@ -12,10 +12,11 @@ import msgspec
 
 
 class OutsideService(StrEnum):
-    """The names in the API and in the label `service` of metrics, the most urgent first."""
+    """The external services that nodes call, the most critical first. The values appear in the API
+    and in the metrics label `service`."""
 
     FILES = "files"
-    """The object storage of files."""
+    """The object storage for files that are attached to messages."""
     ARCHIVE = "archive"
     EMBEDDINGS = "embeddings"
     SUMMARIES = "summaries"
@@ -42,7 +43,7 @@ class ServiceView(msgspec.Struct, frozen=True):
 
     @property
     def is_failing(self) -> bool:
-        """Whether it is known not to work."""
+        """Whether the service is known to be failing, as opposed to healthy or still connecting."""
         return not self.is_healthy and self.cause != CONNECTING.cause
 
 
@@ -56,14 +57,16 @@ class ServiceHealth:
     def __init__(self, view: ServiceView = CONNECTING) -> None:
         self.view = view
         self.failures: Counter[str] = Counter()
-        """Failed calls by cause, also those after which the service still counts as healthy."""
+        """The number of failed calls by cause, including failures that did not make the service
+        unhealthy."""
 
     def count(self, cause: str) -> None:
         """Count a failed call."""
         self.failures[cause] += 1
 
     def set_failing(self, cause: str, reason: str) -> None:
-        """The arguments are as in `ServiceView`."""
+        """Mark the service as failing. `cause` is one word, such as `login`, and `reason` is a
+        sentence without secrets."""
         self.view = ServiceView(False, cause, reason)
 
     def set_healthy(self) -> None:
@@ -71,8 +74,8 @@ class ServiceHealth:
 
 
 def combined_services(nodes: Mapping[str, Mapping[str, ServiceView]]) -> dict[str, ServiceView]:
-    """The worst view of each service, from the reports of the live nodes by their names. A service
-    that only some nodes have is not healthy."""
+    """Combine the live nodes' reports, given by node name, into the worst state of each service. A
+    service that is configured on only some nodes counts as unhealthy."""
     combined: dict[str, ServiceView] = {}
     for service in OutsideService:
         if not (views := [own[service] for own in nodes.values() if service in own]):

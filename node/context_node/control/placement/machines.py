@@ -13,13 +13,13 @@ TOLERANT_VOTERS_MIN = 3
 
 
 def machine_of(node: NodeInfo) -> str:
-    """A key that only the nodes of one machine share."""
+    """Return a key for a node's machine. A node that names no machine gets a key of its own."""
     return f"machine {node.machine}" if node.machine else f"node {node.number}"
 
 
 def zones_of(nodes: Collection[NodeInfo]) -> dict[int, str]:
-    """The zone of each node, by number. The nodes of a machine get the same one: they name
-    different zones if the machine's label changed between their starts."""
+    """Map each node's number to its zone. All nodes of a machine get the same zone, although they
+    report different ones if the machine was relabelled between their starts."""
     zones = {machine_of(node): node.zone for node in sorted(nodes, key=lambda node: node.zone)}
     return {node.number: zones[machine_of(node)] for node in nodes}
 
@@ -30,19 +30,21 @@ def is_fatal(held: int, voters: int) -> bool:
 
 
 def survives_any(domains: Sequence[str]) -> bool:
-    """Whether a shard survives the loss of any one domain. `domains` has that of each voter."""
+    """Return whether a shard keeps its quorum when any one failure domain is lost. `domains` lists
+    each voter's machine or zone."""
     return not is_fatal(max(Counter(domains).values(), default=0), len(domains))
 
 
 def can_spread(domains: Iterable[str], voters: int) -> bool:
-    """Whether `voters` fit on nodes so that no domain holds a majority. `domains` has that of each
-    node."""
+    """Return whether this many voters can be placed so that no failure domain holds a majority.
+    `domains` lists each node's machine or zone."""
     return sum(min(nodes, voters // 2) for nodes in Counter(domains).values()) >= voters
 
 
 def can_replace(cluster: ClusterInfo, lost: Collection[int]) -> bool:
-    """Whether live nodes can take all replicas of the `lost` nodes: every shard keeps its number of
-    voters, and no machine gets a majority. A cluster on a single machine only needs the nodes."""
+    """Return whether the live nodes can take all replicas of the `lost` nodes, so that every shard
+    keeps its number of voters and no machine gets a majority. A cluster on a single machine only
+    needs enough nodes."""
     takers = [
         machine_of(node)
         for node in cluster.nodes

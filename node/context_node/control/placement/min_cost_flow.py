@@ -21,22 +21,25 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """A demand for `size` different nodes: the `fixed` ones, and others from `costs`, which must
-    have enough."""
+    """A request for `size` distinct nodes, such as for one shard's replicas. The `fixed` nodes are
+    always included. The rest are chosen from `costs`, which must offer enough."""
 
     size: int
     costs: Mapping[int, int]
-    """The nodes that may be chosen, with their costs; no fixed ones."""
+    """The cost of choosing each candidate node. Nodes in `fixed` must not appear here."""
     fixed: tuple[int, ...] = ()
-    """Nodes that always belong to the result. They count for the evenness of the zones and
-    machines, but not of the nodes."""
+    """The nodes that are always chosen. They count when spreading over zones and machines, but not
+    towards a node's load."""
 
 
 def spread(
     demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
 ) -> list[tuple[int, ...]]:
-    """The sorted nodes of each demand. `zones` maps every node to its zone. `machines` maps nodes
-    to their machines, each of which lies in one zone; other nodes have a machine of their own."""
+    """Choose the nodes for each demand as evenly and cheaply as possible, and return them sorted.
+
+    `zones` maps every node to its zone. `machines` maps nodes to their machines, each of which lies
+    in one zone. A node that is not in `machines` has a machine of its own.
+    """
     flow = _Flow(demands, zones, machines)
     while cycles := _negative_cycles(flow.vertices, flow.residual()):
         # The cycles of one pass share no vertex, so none changes the cost of another.
@@ -49,9 +52,12 @@ def spread(
 
 
 class _Flow:
-    """The flow. Vertices: 0 is the sink, then come the nodes, then for each demand its hub and one
-    vertex for each domain. Domains are the zones, and the machines with several nodes. They are
-    numbered from 1; 0 is the hub."""
+    """The flow network that assigns nodes to demands.
+
+    Vertex 0 is the sink, and the nodes follow. Each demand then has a block of vertices: its source
+    (the hub) at offset 0, and one for each failure domain. The domains are the zones, and the
+    machines with several nodes.
+    """
 
     def __init__(
         self, demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
@@ -61,7 +67,7 @@ class _Flow:
         shared = sorted(name for name, nodes in Counter(machines.values()).items() if nodes > 1)
         names = sorted(set(zones.values()))
         self._domains = {node: [1 + names.index(zone)] for node, zone in zones.items()}
-        """By node: its zone, then its machine if it shares one."""
+        """The failure domains of each node: its zone, then its machine if other nodes share it."""
         self._parents = [0] * (1 + len(names) + len(shared))
         for node, machine in machines.items():
             if machine in shared:
@@ -115,6 +121,7 @@ class _Flow:
         """The arcs of the residual graph for one unit of flow: (from, to, change of the cost)."""
         arcs: list[tuple[int, int, int]] = []
         for node, load in self._load.items():
+            # A node costs its load squared, so one more unit adds 2 * load + 1.
             arcs.append((self._vertex_by_node[node], 0, (2 * load + 1) * self._per_node))
             if load:
                 arcs.append((0, self._vertex_by_node[node], (1 - 2 * load) * self._per_node))
@@ -154,8 +161,8 @@ class _Flow:
 
 
 def _negative_cycles(vertices: int, arcs: Sequence[tuple[int, int, int]]) -> list[list[int]]:
-    """Some cycles of negative cost that share no vertex; empty only if there is none (Bellman and
-    Ford)."""
+    """Find vertex-disjoint cycles of negative cost with the Bellman-Ford algorithm. The result is
+    empty only if there is no negative cycle."""
     distance = [0] * vertices
     parent = [-1] * vertices
     for _ in range(vertices + 1):

@@ -11,13 +11,15 @@ class NodeInfo:
     zone: str = ""
     alive: bool = True
     cordoned: bool = False
-    """It gets no new replicas and no leaders; its replicas may stay."""
+    """Whether the node is barred from new replicas and from leadership. Its existing replicas may
+    stay."""
     draining: bool = False
-    """All its replicas must move away."""
+    """Whether all replicas must move off the node."""
     name: str = ""
-    """For people."""
+    """The node's name, which is used only in messages."""
     machine: str = ""
-    """The machine that it runs on; empty if it shares it with no other node."""
+    """The machine that the node runs on. If empty, the node is assumed to have a machine of its
+    own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +30,9 @@ class ReplicaInfo:
     node: int
     is_voter: bool
     is_caught_up: bool
-    """Whether a learner may be promoted and a voter may lead."""
+    """Whether the replica is up to date, so that it may be promoted or become the leader."""
     is_broken: bool = False
-    """Whether its node has lost it or found it corrupt."""
+    """Whether the replica is missing from its node, or corrupt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +44,7 @@ class ShardInfo:
     """The number of the node that leads."""
     replicas: tuple[ReplicaInfo, ...]
     is_joint: bool = False
-    """Whether a change of its members is under way."""
+    """Whether the shard is in joint consensus, in the middle of a membership change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,8 @@ class ClusterInfo:
     """The state of a cluster."""
 
     nodes: tuple[NodeInfo, ...]
-    """A replica on a node that is not listed counts as dead and draining."""
+    """The cluster's nodes. A node that holds a replica but is not listed here counts as dead and
+    draining."""
     shards: tuple[ShardInfo, ...]
     replication_factor: int
     system_shard: int
@@ -102,7 +105,7 @@ class PlacementPlan:
     steps: tuple[Step, ...]
     """Steps that may be taken now, all or some, in any order."""
     moves_left: int
-    """Number of replicas that still have to be added or promoted, including those under way.
-    Without leaders."""
+    """How many replicas still have to be added or promoted, including those under way. Leadership
+    transfers are not counted."""
     blocked: tuple[str, ...]
     """The moves that are not possible, and why: sentences for users."""

@@ -55,8 +55,8 @@ round trips."""
 
 
 def plan(cluster: ClusterInfo, moves_max: int) -> PlacementPlan:
-    """The next steps. The replicas of at most `moves_max` shards move at the same time, including
-    moves that began earlier."""
+    """Plan the next steps towards the best placement of replicas and leaders. At most `moves_max`
+    shards move replicas at the same time, including moves that began earlier."""
     view = _View(cluster)
     blocked = view.shortages()
     steps: list[Step] = []
@@ -138,6 +138,7 @@ class _View:
         }
 
     def _demand(self, shard: ShardInfo) -> Demand:
+        # A node costs the steps that it needs to become a voter: add a learner, then promote it.
         costs = dict.fromkeys(self._takers, 2)
         for replica in shard.replicas:
             node = self._nodes[replica.node]
@@ -199,15 +200,15 @@ class _View:
         return [node for node in self._takers if node not in held]
 
     def moves_left(self, shard: ShardInfo) -> int:
-        """See `PlacementPlan.moves_left`."""
+        """Count the replicas of a shard that still have to be added or promoted."""
         voting = _node_numbers([voter for voter in _voters(shard) if not voter.is_broken])
         return sum(node not in voting for node in self._targets[shard.shard]) + len(
             self._missing_learners(shard)
         )
 
     def _leavers(self, shard: ShardInfo) -> list[ReplicaInfo]:
-        """Voters that should be removed. Dead ones come first, as the shard loses nothing with
-        them."""
+        """Return the voters that should leave a shard. Dead voters come first, because removing
+        them costs nothing."""
         leavers = (
             voter for voter in _voters(shard) if voter.node not in self._targets[shard.shard]
         )
@@ -244,7 +245,8 @@ class _View:
         )
 
     def shortages(self) -> list[str]:
-        """Why shards have fewer live voters than the replication factor."""
+        """Return messages that explain why shards have fewer live voters than the replication
+        factor."""
         sentences = []
         full = largest_odd(self._cluster.replication_factor)
         wanted = largest_odd(min(full, len(self._usable)))
@@ -334,8 +336,9 @@ class _View:
     def _change_voters(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], is_last: bool
     ) -> Step | str | None:
-        """Promote the `ready` learners and remove voters. Unless this `is_last` change, more
-        learners will follow; then as many voters join as leave, so that their number stays odd."""
+        """Plan a change that promotes the `ready` learners and removes surplus voters. If more
+        learners will follow (`is_last` is false), as many voters join as leave, so that their
+        number stays odd."""
         leavers = self._leavers(shard)
         if not leavers and not (ready and is_last):
             return self._stuck(shard)
@@ -347,6 +350,8 @@ class _View:
             for v in self._live(_voters(shard))
             if v.node in self._targets[shard.shard] and v.is_caught_up
         ]
+        # The leader is among those that leave. A change never removes the leader, so it hands over
+        # first.
         if len(followers) < len(leavers) and staying:
             best = min(
                 staying, key=lambda v: (self._nodes[v.node].cordoned, self._led[v.node], v.node)
@@ -362,8 +367,9 @@ class _View:
     def _swap(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """The change that exchanges as many of `ready` and `leavers` as possible. None if each
-        would give a machine a majority: the next learner is needed first."""
+        """Plan a change that swaps as many `ready` learners for `leavers` as possible. Returns None
+        if every such swap would give one machine a majority, so that another learner is needed
+        first."""
         if count := min(len(ready), len(leavers)):
             for joins, leaves in product(combinations(ready, count), combinations(leavers, count)):
                 if self._keeps_spread(shard, joins, leaves):
@@ -373,8 +379,8 @@ class _View:
     def _keeps_spread(
         self, shard: ShardInfo, joins: Sequence[ReplicaInfo], leaves: Sequence[ReplicaInfo]
     ) -> bool:
-        """False if the shard survives the loss of any machine now and in the best placement, but
-        not after this change."""
+        """Return whether a membership change preserves the shard's ability to survive the loss of
+        any machine. Also true if the shard lacks that ability now or in its target placement."""
         voters = _voters(shard)
         changed = [*(voter for voter in voters if voter not in leaves), *joins]
         before, best, after = (
@@ -394,7 +400,8 @@ class _View:
     def _promote(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """The change that promotes all of `ready` and removes as many of `leavers` as is safe."""
+        """Plan a change that promotes all `ready` learners and removes as many `leavers` as is
+        safe. Returns the reason if no change is safe."""
         voters = _voters(shard)
         live_min = min(self._wanted(shard), len(self._live(voters)))
         for count in range(len(leavers), -1, -1):
@@ -425,8 +432,8 @@ class _View:
             self._led[step.to_node] += 1
 
     def leader_steps(self, busy: Sequence[int], is_settled: bool) -> list[TransferLeader]:
-        """Transfers away from cordoned and draining nodes, and if the replicas are settled
-        (`is_settled`) also transfers for balance. None for `busy` shards."""
+        """Plan leadership transfers away from cordoned and draining nodes, skipping the `busy`
+        shards. If no replicas are moving (`is_settled`), also plan transfers for balance."""
         steps: list[TransferLeader] = []
         for group in (self._system, self._ordinary):
             led = [shard for shard in group if self._is_led(shard)]
@@ -447,11 +454,11 @@ class _View:
         return must + [step for step in steps if step not in must] if is_settled else must
 
     def _leader_costs(self, shard: ShardInfo) -> Mapping[int, int]:
-        """The nodes that may lead the shard, with their costs: voters that stay if any of them may
-        lead, and otherwise voters that leave.
+        """Return the nodes that may lead a shard, with the cost of choosing each. Voters that are
+        due to be removed are candidates only if no other voter can lead.
 
-        For the last change of its voters (`_change_voters`), the leader has moved to a voter that
-        stays, even on a cordoned node. It waits there until the change is done.
+        Before the last membership change, `_change_voters` moves the leadership to a remaining
+        voter, even on a cordoned node. It stays there until the change is done.
         """
         able = [
             v.node
@@ -473,9 +480,8 @@ class _View:
 
 
 def system_factor(nodes: Collection[NodeInfo]) -> int:
-    """The number of voters that the system shard gets on these nodes, if they are enough. It is
-    lower than `SYSTEM_VOTERS_MAX` if only that keeps a machine, or else a zone, from holding a
-    majority."""
+    """Return how many voters the system shard should have, given enough nodes. This is five, or
+    three if only that keeps one machine or zone from holding a majority."""
     staying, zones = [node for node in nodes if not node.draining], zones_of(nodes)
     return max(
         (SYSTEM_VOTERS_MAX, TOLERANT_VOTERS_MIN),
@@ -487,7 +493,7 @@ def system_factor(nodes: Collection[NodeInfo]) -> int:
 
 
 def largest_odd(number: int) -> int:
-    """The largest odd number up to `number`; 0 below 1."""
+    """Return the largest odd number that is at most `number`, or 0 if `number` is below 1."""
     return max(0, number - 1 + number % 2)
 
 
