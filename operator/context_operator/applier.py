@@ -27,7 +27,7 @@ from context_operator.resources import (
     statefulset,
 )
 from context_operator.resources.spec import Cluster, Object
-from context_operator.stalls import Passing
+from context_operator.stalls import TransientProblem
 
 APPLY_AGAIN_S = 60.0
 """Time after which an object is applied again, in case someone has changed it."""
@@ -175,7 +175,7 @@ class Applier:
                     said = (
                         f"Kubernetes refused {body['kind']} {body['metadata']['name']}: {problem}"
                     )
-                    rejections.append(said if problem.is_permanent else Passing(said))
+                    rejections.append(said if problem.is_permanent else TransientProblem(said))
                 elif is_wanted:
                     self.missing_kinds.add(body["kind"])
         return rejections

@@ -22,7 +22,7 @@ from context_operator.planning.steps import STALL_S
 from context_operator.recreation import is_recreated
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, ContextPolicy, Object, parse_policy
-from context_operator.stalls import Passing
+from context_operator.stalls import TransientProblem
 
 logger = logging.getLogger("contextstore.operator")
 
@@ -30,7 +30,7 @@ LOOK_AGAIN_S, BUSY_S, SILENT_S = 30.0, 1.0, 5.0
 """Time until the policies are read again: when all is done, while something is pending, and while
 no node responds."""
 
-OUTSIDE = frozenset({"summarize", "webhook"})
+EXTERNAL_STRATEGIES = frozenset({"summarize", "webhook"})
 """The compaction strategies that call an external service, and so can fail."""
 
 
@@ -92,12 +92,12 @@ class PolicyKeeper:
             await self._delete(admin, name)
         if set(known) != set(wanted):
             await self._kube.apply(identity.policy_list(cluster, wanted))
-        follows = newest(await admin.node_policies()) if policies or default else []
+        reports = newest(await admin.node_policies()) if policies or default else []
         # An app may have stored the policy through the API, without a resource.
         if (
             default
             and default not in wanted
-            and not any(default in one.policies for one in follows)
+            and not any(default in one.policies for one in reports)
         ):
             self.problems.append(
                 f"spec.defaults.policyRef names the policy {default}, which does not exist. Remove"
@@ -106,7 +106,7 @@ class PolicyKeeper:
         is_settled = True
         for policy, response in responses:
             is_settled &= response is not None and await self._report(
-                policy, response, follows, first
+                policy, response, reports, first
             )
         self._due = self._clock() + (LOOK_AGAIN_S if is_settled else BUSY_S)
 
@@ -153,12 +153,12 @@ class PolicyKeeper:
             found = await self._kube.get("Secret", self._namespace, ref.name) or {}
             labels = (found.get("metadata") or {}).get("labels") or {}
             if labels.get(names.FOR_POLICIES) != "true":
-                missing[name] = Passing(
+                missing[name] = TransientProblem(
                     f"Secret {ref.name} does not exist or lacks the label"
                     f' {names.FOR_POLICIES}: "true", which allows policies to use it.'
                 )
             elif (value := (found.get("data") or {}).get(ref.key)) is None:
-                missing[name] = Passing(f"Secret {ref.name} has no entry {ref.key}.")
+                missing[name] = TransientProblem(f"Secret {ref.name} has no entry {ref.key}.")
             else:
                 keys[name] = value
         # A Secret that is up to date is not applied again, so its owner is checked separately.
@@ -169,14 +169,16 @@ class PolicyKeeper:
             await keep_owner(self._kube, cluster, held, is_owned=True)
         return missing
 
-    async def _put(self, admin: OperatorAdmin, policy: ContextPolicy) -> "Taken | str | None":
+    async def _put(
+        self, admin: OperatorAdmin, policy: ContextPolicy
+    ) -> "AcceptedPolicy | str | None":
         """Send a policy to the nodes. Returns their response, the reason of a rejection, or None if
         they cannot take it now. Raises `AdminError` if they do not respond."""
         try:
             response: Any = await admin.put_policy(
                 policy.metadata.name, policy.spec.body(policy.metadata.name)
             )
-            return Taken(
+            return AcceptedPolicy(
                 response["generation"],
                 response["created_at"],
                 response.get("retention_begins_at", ""),
@@ -213,12 +215,12 @@ class PolicyKeeper:
     async def _report(
         self,
         policy: ContextPolicy,
-        response: "Taken | str",
-        follows: list[NodePolicies],
+        response: "AcceptedPolicy | str",
+        reports: list[NodePolicies],
         first: str,
     ) -> bool:
         """Update a policy's status. Returns False while some nodes have yet to load the policy."""
-        status = policy_status(policy, response, follows, first, self._now())
+        status = policy_status(policy, response, reports, first, self._now())
         await self._write(policy, status)
         return all(one["generation"] for one in status["nodes"]) or not status["acceptedGeneration"]
 
@@ -241,7 +243,7 @@ class PolicyKeeper:
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class AcceptedPolicy:
     """The nodes' response to an accepted policy: its generation, and when it was first stored (RFC
     3339)."""
 
@@ -250,20 +252,20 @@ class Taken:
     retention_begins_at: str = ""
 
 
-def newest(follows: list[NodePolicies]) -> list[NodePolicies]:
+def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
     """Keep only the report of the newest node of each name. Two nodes share a name while a pod's
     volume is being replaced."""
-    by_name = {one.name: one for one in sorted(follows, key=lambda one: one.node)}
+    by_name = {one.name: one for one in sorted(reports, key=lambda one: one.node)}
     return list(by_name.values())
 
 
-def first_default(responses: Iterable[tuple[ContextPolicy, Taken | str | None]]) -> str:
+def first_default(responses: Iterable[tuple[ContextPolicy, AcceptedPolicy | str | None]]) -> str:
     """Return the name of the default policy, or an empty string. If several policies are marked as
     the default, the oldest wins."""
     marked = [
         (response.created_at, policy.metadata.name)
         for policy, response in responses
-        if policy.spec.default and isinstance(response, Taken)
+        if policy.spec.default and isinstance(response, AcceptedPolicy)
     ]
     return min(marked, default=("", ""))[1]
 
@@ -281,19 +283,23 @@ def unseen_status(policy: ContextPolicy, reason: str, sentence: str, now: str) -
 
 
 def policy_status(
-    policy: ContextPolicy, response: Taken | str, follows: list[NodePolicies], first: str, now: str
+    policy: ContextPolicy,
+    response: AcceptedPolicy | str,
+    reports: list[NodePolicies],
+    first: str,
+    now: str,
 ) -> Object:
     """Build the `status` of a ContextPolicy. `response` is the nodes' response or their error
-    message. `follows` lists the policies that each node has loaded, and `first` names the default
+    message. `reports` lists the policies that each node has loaded, and `first` names the default
     policy."""
     meta = policy.metadata
-    is_accepted = isinstance(response, Taken)
+    is_accepted = isinstance(response, AcceptedPolicy)
     # After a rejection, the nodes follow the last valid generation.
     accepted = meta.generation if is_accepted else policy.status.get("acceptedGeneration", 0)
     newest = (
         response.generation
-        if isinstance(response, Taken)
-        else max((one.policies.get(meta.name, 0) for one in follows), default=0)
+        if isinstance(response, AcceptedPolicy)
+        else max((one.policies.get(meta.name, 0) for one in reports), default=0)
     )
     nodes = [
         {
@@ -303,12 +309,12 @@ def policy_status(
             else 0,
             "message": "" if one.is_alive else "does not respond",
         }
-        for one in follows
+        for one in reports
     ]
     loaded = sum(bool(one["generation"]) for one in nodes)
     outvoted = is_accepted and policy.spec.default and first != meta.name
     remark = f" It is not the default, because {first} is an older default." if outvoted else ""
-    if isinstance(response, Taken) and response.retention_begins_at > now:
+    if isinstance(response, AcceptedPolicy) and response.retention_begins_at > now:
         remark += f" Its retention begins to purge older chats at {response.retention_begins_at}."
     rejection = "" if is_accepted else str(response)
     everywhere = bool(accepted) and loaded == len(nodes)
@@ -334,10 +340,12 @@ def policy_status(
         ),
     ]
     # A missing Secret may still arrive with the same deployment, so it gets some time.
-    if rejection and (not isinstance(response, Passing) or _refused_s(policy, now) >= STALL_S):
+    if rejection and (
+        not isinstance(response, TransientProblem) or _refused_s(policy, now) >= STALL_S
+    ):
         found.append(("Stalled", True, "Invalid", rejection))
-    if policy.spec.strategy in OUTSIDE:
-        errors = [one.errors[meta.name] for one in follows if meta.name in one.errors]
+    if policy.spec.strategy in EXTERNAL_STRATEGIES:
+        errors = [one.errors[meta.name] for one in reports if meta.name in one.errors]
         found.append(
             (
                 "Working",

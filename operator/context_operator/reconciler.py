@@ -19,7 +19,7 @@ from context_operator.backups.keeper import BackupKeeper
 from context_operator.backups.restorer import Restorer
 from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
-from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
+from context_operator.credentials.keeper import CredentialKeeper, Credentials, NodeAccess
 from context_operator.credentials.references import missing_secrets
 from context_operator.executor import Executor
 from context_operator.gateway_probe import gateway_pods, gateway_state
@@ -60,7 +60,7 @@ from context_operator.reporter import Reporter
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, Object, parse_cluster
 from context_operator.resources.statefulset import awake_replicas
-from context_operator.stalls import Passing, StallTimer
+from context_operator.stalls import StallTimer, TransientProblem
 from context_operator.stopwatch import Stopwatch
 
 logger = logging.getLogger("contextstore.operator")
@@ -133,11 +133,11 @@ class ClusterReconciler:
         self._inheritance = Inheritance(self._kube, clock)
         self._probe = MachineProbe(self._kube)
         self._reporter = Reporter(self._kube, clock, now)
-        self._known: Known | None = None
+        self._access: NodeAccess | None = None
         self._nodes: NodeClient | None = None
         """The client for the cluster's nodes. It is replaced when the operator's credentials
         change."""
-        self._has_looked = False
+        self._has_read_epoch = False
         """Whether the cluster's epoch (its fencing token) has been read. Nodes reject steps with an
         older epoch, so this operator must first raise its own."""
         self._lacking, self._failing = Stopwatch(clock), Stopwatch(clock)
@@ -162,26 +162,26 @@ class ClusterReconciler:
         cluster = pull_secrets.with_pull_secrets(cluster, inherited)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
         unpatched = await self._inherit(cluster, pods)
-        known, kept, errors = await self._prepare(cluster, stateful_set, pods)
+        identity_map, credentials, errors = await self._prepare(cluster, stateful_set, pods)
         errors += unpatched
-        if kept is not None and kept.lacks_certificate:
+        if credentials is not None and credentials.lacks_certificate:
             cluster = without_tls(cluster)
-        pinned = identity.default_image(cluster, known)
+        pinned = identity.default_image(cluster, identity_map)
         image = choose_image(cluster, pinned, self._environment.default_image)
-        desired = build_desired(cluster, image, self._replace(cluster))
+        desired = build_desired(cluster, image, self._pod_to_replace(cluster))
         claims = await self._claims()
-        observed, admin = await self._observe(cluster, known, stateful_set, pods, claims)
+        observed, admin = await self._observe(cluster, identity_map, stateful_set, pods, claims)
         # The kept volumes of removed pods are resized when their pods return.
         claims = [
             claim for claim in claims if claim.ordinal < (observed.set_replicas or observed.kept)
         ]
         cluster, desired, kept_nodes = keep_factor(cluster, desired, observed)
-        if kept is not None and stateful_set is not None:
+        if credentials is not None and stateful_set is not None:
             try:
                 observed = await self._with_free_machine(cluster, desired, observed, stateful_set)
             except KubeError as problem:
                 errors.append(self._refused(problem))
-        if kept is not None or desired.paused:
+        if credentials is not None or desired.paused:
             decision = plan.plan(desired, observed)
         else:
             decision = Decision(steps.Wait(), sentence=errors[0])
@@ -191,12 +191,12 @@ class ClusterReconciler:
             outcome = outcome.with_stall(*kept_nodes)
         if stateful_set is not None and not desired.paused:
             errors += await self._applier.budget(cluster, observed)
-        if kept is None or observed.is_restoring:
+        if credentials is None or observed.is_restoring:
             await report_delay(self._kube, cluster, self._environment.now())
-        if kept is not None:
+        if credentials is not None:
             try:
                 # Apart from the rest, so that a revocation and a repair never delay each other.
-                waiting = await self._hand_out(cluster, kept, observed, pods)
+                waiting = await self._deliver_credentials(cluster, credentials, observed, pods)
                 outcome = replace(outcome, credentials=waiting)
             except KubeError as problem:
                 errors.append(self._refused(problem))
@@ -223,14 +223,14 @@ class ClusterReconciler:
                     extra={"event": "step_failed"},
                 )
                 # While nodes are missing, their rejections add nothing to the status.
-                errors += [Passing(problem)] if is_complete(observed) else []
+                errors += [TransientProblem(problem)] if is_complete(observed) else []
             except (Unusable, Foreign) as problem:
                 errors.append(str(problem))
             except KubeError as problem:
                 errors.append(self._refused(problem))
         try:
-            if kept is not None and not observed.is_hibernating:
-                outcome = await self._restorer.keep(cluster, known, observed, admin, outcome)
+            if credentials is not None and not observed.is_hibernating:
+                outcome = await self._restorer.keep(cluster, identity_map, observed, admin, outcome)
             outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
             outcome = replace(outcome, gateway=await gateway_state(self._kube, cluster))
             # The spec as the user wrote it, without the copies of the operator's pull secrets.
@@ -268,45 +268,45 @@ class ClusterReconciler:
 
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
-    ) -> tuple[Object, Kept | None, list[str]]:
+    ) -> tuple[Object, Credentials | None, list[str]]:
         """Create or update the identity ConfigMap and the credentials, and connect to the nodes.
 
         Returns the ConfigMap, the credentials and error messages. The credentials are None if no
         step may be taken. Changes nothing for a paused cluster.
         """
-        known: Object = {"data": {}}
+        identity_map: Object = {"data": {}}
         try:
             if cluster.spec.paused:
                 found = await self._kube.get(
                     "ConfigMap", self._namespace, names.identity(self._name)
                 )
                 await self._connect(await self._credentials.read(cluster))
-                return found or known, None, []
+                return found or identity_map, None, []
             now = self._environment.now()
             if sentence := await recreation.await_objects(self._kube, cluster, now):
-                return known, None, [Passing(sentence)]
-            known = await self._identity(cluster, stateful_set, pods)
-            await self._pin_image(cluster, known)
-            known = await self._restorer.record_wish(cluster, known)
-            data = known.get("data") or {}
-            kept = await self._credentials.keep(
+                return identity_map, None, [TransientProblem(sentence)]
+            identity_map = await self._identity(cluster, stateful_set, pods)
+            await self._pin_image(cluster, identity_map)
+            identity_map = await self._restorer.record_request(cluster, identity_map)
+            data = identity_map.get("data") or {}
+            credentials = await self._credentials.keep(
                 cluster,
                 has_begun=data.get(names.BOOTSTRAPPED) == "true",
                 is_plain=serves_plain(stateful_set, pods),
                 is_restoring=data.get(names.RESTORE) == names.RESTORE_PENDING,
             )
-            await self._connect(kept.known)
-            for sentence in kept.news:
+            await self._connect(credentials.access)
+            for sentence in credentials.news:
                 await self._reporter.event(cluster, "Warning", "ApiKeyCreated", sentence)
-            for sentence in kept.revoked:
+            for sentence in credentials.revoked:
                 await self._reporter.event(cluster, "Normal", "ApiKeyRevoked", sentence)
-            return known, kept, kept.errors
+            return identity_map, credentials, credentials.errors
         except (Unusable, Foreign) as problem:
             # The stored credentials may still work, so the status can go on reporting the nodes.
             await self._connect(await self._credentials.read(cluster))
-            return known, None, [str(problem)]
+            return identity_map, None, [str(problem)]
         except KubeError as problem:
-            return known, None, [self._refused(problem)]
+            return identity_map, None, [self._refused(problem)]
 
     @staticmethod
     def _refused(problem: KubeError) -> str:
@@ -315,20 +315,20 @@ class ClusterReconciler:
         if problem.status == 0:
             raise problem
         said = f"Kubernetes refused: {problem}"
-        return said if problem.is_permanent else Passing(said)
+        return said if problem.is_permanent else TransientProblem(said)
 
     # --- observe ------------------------------------------------------------------------------
 
     async def _observe(
         self,
         cluster: Cluster,
-        known: Object,
+        identity_map: Object,
         stateful_set: Object | None,
         pods: list[Object],
         claims: list[Claim],
     ) -> tuple[Observed, OperatorAdmin | None]:
         addresses = pod_addresses(self._name, pods)
-        has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
+        has_begun = (identity_map.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
         has_pods = stateful_set is not None and stateful_set["spec"].get("replicas") != 0
         # A paused cluster keeps its pods, even if its spec asks for hibernation.
         is_hibernating = cluster.spec.hibernate and not (cluster.spec.paused and has_pods)
@@ -337,18 +337,24 @@ class ClusterReconciler:
             await self._nodes.keep_only(addresses.values())
             if has_begun and (response := await self._nodes.get_cluster(addresses)) is not None:
                 admin, view = response
-                if not self._has_looked:
-                    self._has_looked = True
+                if not self._has_read_epoch:
+                    self._has_read_epoch = True
                     self._nodes.raise_epoch_above(view.epoch)
             else:
                 self_views = await self._nodes.self_views(addresses)
-        kept = self._kept(pods, claims) if has_begun and stateful_set is None else 0
+        kept = self._pods_to_cover(pods, claims) if has_begun and stateful_set is None else 0
         if stateful_set is not None and not has_pods:
             kept = awake_replicas(stateful_set)
         return (
             replace(
                 build_observed(
-                    self._name, known, stateful_set, pods, self_views, view, self._environment.now()
+                    self._name,
+                    identity_map,
+                    stateful_set,
+                    pods,
+                    self_views,
+                    view,
+                    self._environment.now(),
                 ),
                 kept=kept,
                 is_hibernating=is_hibernating,
@@ -363,7 +369,7 @@ class ClusterReconciler:
         template = stateful_set["spec"]["template"] if is_needed else None
         return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
-    def _kept(self, pods: list[Object], claims: list[Claim]) -> int:
+    def _pods_to_cover(self, pods: list[Object], claims: list[Claim]) -> int:
         """Return how many replicas a StatefulSet needs to cover all existing volumes and pods."""
         ordinals = [
             *(claim.ordinal for claim in claims if not claim.is_blank),
@@ -376,14 +382,14 @@ class ClusterReconciler:
         found = await self._kube.list("PersistentVolumeClaim", self._namespace, labels)
         return storage.parse_claims(self._name, found)
 
-    def _replace(self, cluster: Cluster) -> int | None:
+    def _pod_to_replace(self, cluster: Cluster) -> int | None:
         """Return the number of the pod whose volume the `replace` annotation asks to replace.
         Returns None without the annotation, and -1 if it is invalid."""
-        wish = cluster.metadata.annotations.get(names.REPLACE)
-        if wish is None:
+        request = cluster.metadata.annotations.get(names.REPLACE)
+        if request is None:
             return None
         # The value is a pod's number or name. The executor appends "/" and the uid of the claim.
-        ordinal = wish.partition("/")[0].removeprefix(f"{self._name}-")
+        ordinal = request.partition("/")[0].removeprefix(f"{self._name}-")
         return int(ordinal) if ordinal.isascii() and ordinal.isdigit() and len(ordinal) < 4 else -1
 
     # --- identity -----------------------------------------------------------------------------
@@ -394,21 +400,21 @@ class ClusterReconciler:
         """Return the ConfigMap that holds the cluster's id, and create it if it is missing. Raises
         `Unusable` if the volumes may hold data of a cluster whose id is unknown."""
         kube, name = self._kube, names.identity(self._name)
-        known = await kube.get("ConfigMap", self._namespace, name)
-        if known is not None:
-            owners = [one["uid"] for one in known["metadata"].get("ownerReferences") or []]
+        identity_map = await kube.get("ConfigMap", self._namespace, name)
+        if identity_map is not None:
+            owners = [one["uid"] for one in identity_map["metadata"].get("ownerReferences") or []]
             if owners and cluster.metadata.uid not in owners:
                 raise Unusable(
                     f"ConfigMap {name} belongs to a deleted cluster of the same name; waiting until"
                     " it is gone."
                 )
-            await keep_owner(kube, cluster, known, is_owned=identity.is_owned(cluster))
-            return known
+            await keep_owner(kube, cluster, identity_map, is_owned=identity.is_owned(cluster))
+            return identity_map
         claims = await self._claims()
         held_id: str | None = ""
         # The ConfigMap may have been lost. If there can be data, only the nodes know the right id.
         if any(not claim.is_blank for claim in claims) or (stateful_set is not None and not claims):
-            held_id = await self._held_id(cluster, stateful_set, pods)
+            held_id = await self._id_on_volumes(cluster, stateful_set, pods)
         if held_id is None:
             held = ", ".join(claim.name for claim in claims) or "a StatefulSet"
             raise Unusable(
@@ -416,20 +422,20 @@ class ClusterReconciler:
                 ' ConfigMap with the cluster\'s id (`clusterId`, `bootstrapped: "true"`), or'
                 " delete the volumes to start an empty cluster."
             )
-        drawn = held_id or recreation.new_cluster_id()
-        await kube.create(identity.identity(cluster, drawn, is_bootstrapped=bool(held_id)))
+        cluster_id = held_id or recreation.new_cluster_id()
+        await kube.create(identity.identity(cluster, cluster_id, is_bootstrapped=bool(held_id)))
         await self._environment.crash("identity")
         found = await kube.get("ConfigMap", self._namespace, name)
         if found is None:
             raise Unusable(f"ConfigMap {name} was deleted while the cluster was being created.")
         return found
 
-    async def _pin_image(self, cluster: Cluster, known: Object) -> None:
+    async def _pin_image(self, cluster: Cluster, identity_map: Object) -> None:
         """Record the default image in the identity ConfigMap before any pod runs it, so that
         upgrading the operator does not upgrade the cluster."""
-        data = known.setdefault("data", {})
+        data = identity_map.setdefault("data", {})
         is_needed = cluster.spec.image is None and cluster.spec.version is None
-        image = identity.default_image(cluster, known) or (
+        image = identity.default_image(cluster, identity_map) or (
             self._environment.default_image if is_needed else ""
         )
         if image and names.DEFAULT_IMAGE not in data:
@@ -437,7 +443,7 @@ class ClusterReconciler:
             await self._kube.patch("ConfigMap", self._namespace, names.identity(self._name), body)
             data[names.DEFAULT_IMAGE] = image
 
-    async def _held_id(
+    async def _id_on_volumes(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> str | None:
         """Ask all pods which cluster their data belongs to, and return its id. Returns an empty
@@ -454,40 +460,40 @@ class ClusterReconciler:
         ((state, held_id),) = found
         return held_id if state in ("member", "waiting") else None
 
-    async def _connect(self, known: Known) -> None:
+    async def _connect(self, access: NodeAccess) -> None:
         """Use these credentials for the nodes from now on."""
-        if known != self._known:
+        if access != self._access:
             await self.close()
             host = names.host(self._name, self._namespace, 0)
-            self._known, self._nodes = (
-                known,
-                NodeClient(known.operator_key, self._environment.epoch, known.trust, host),
+            self._access, self._nodes = (
+                access,
+                NodeClient(access.operator_key, self._environment.epoch, access.trust, host),
             )
-            self._has_looked = False
+            self._has_read_epoch = False
 
-    async def _hand_out(
-        self, cluster: Cluster, kept: Kept, observed: Observed, pods: list[Object]
+    async def _deliver_credentials(
+        self, cluster: Cluster, credentials: Credentials, observed: Observed, pods: list[Object]
     ) -> str:
         """Deliver the newest credentials to the pods and to the apps' Secrets. Returns a message if
         some pods do not use them yet."""
         gateways = await gateway_pods(self._kube, cluster)
-        await self._applier.update_files([*pods, *gateways], kept.files)
+        await self._applier.update_files([*pods, *gateways], credentials.files)
         keys, addresses = self._credentials.context_keys, pod_addresses(self._name, pods)
         late: list[int] = []
         if self._nodes is not None and (keys.is_waiting or not health.is_settled(cluster)):
-            late = await self._nodes.nodes_rejecting(addresses, kept.probe)
+            late = await self._nodes.nodes_rejecting(addresses, credentials.probe)
         is_tls = offers_tls(cluster, observed)
         await keys.publish(
             cluster,
             Delivery(
                 names.client_url(cluster, is_tls=is_tls),
-                kept.known.trust if is_tls else "",
+                credentials.access.trust if is_tls else "",
                 late=sorted({*late, *(range(observed.set_replicas or 0) - addresses.keys())}),
                 ready=[pod.ordinal for pod in observed.pods if pod.is_ready],
             ),
         )
-        if kept.pending:
-            return " ".join(kept.pending)
+        if credentials.pending:
+            return " ".join(credentials.pending)
         if late:
             return f"The API keys have not reached {wording.pods(late)} yet."
         return ""

@@ -13,7 +13,7 @@ from context_operator.resources.spec import Cluster
 from context_operator.stopwatch import Stopwatch
 
 
-class Passing(str):
+class TransientProblem(str):
     """The message of an error that may resolve itself, such as a timeout. It never marks a cluster
     as `Stalled`."""
 
@@ -41,7 +41,7 @@ class StallTimer:
             outcome = replace(outcome, cause=cause)
             if lasted_s >= cause.stall_s:
                 outcome = outcome.with_stall(cause.reason, cause.sentence)
-        lasting = " ".join(one for one in errors if not isinstance(one, Passing))
+        lasting = " ".join(one for one in errors if not isinstance(one, TransientProblem))
         if _lasted_s(self._errors, cluster, "NotReconciled" if lasting else "") >= STALL_S:
             outcome = outcome.with_stall("NotReconciled", lasting)
         # If the volume is being resized, the user has already acted.

@@ -16,7 +16,7 @@ from context_operator.credentials.certificates import (
     make_authority,
     renew_authority,
 )
-from context_operator.credentials.tls_keeper import SETTLE, Shown, rotate
+from context_operator.credentials.tls_keeper import SETTLE, MountedTls, rotate
 from context_operator.resources.tls import Pair
 
 NOW = datetime.now(UTC).replace(microsecond=0)
@@ -99,7 +99,7 @@ def test_error_messages_contain_no_part_of_a_key() -> None:
 # --- rotation ---------------------------------------------------------------------------------
 
 
-def understands(one: Shown, other: Shown) -> bool:
+def understands(one: MountedTls, other: MountedTls) -> bool:
     """Whether nodes with the files `one` and `other` can connect to each other."""
     signers = {GOOD: AUTHORITY, RENEWED: AUTHORITY, FOREIGN: OTHER}
     return all(
@@ -112,8 +112,8 @@ RENEWED, FOREIGN = issue(AUTHORITY, HOSTS, NOW), issue(OTHER, HOSTS, NOW)
 
 
 def steps(
-    shown: Shown, pair: Pair, authority: str, every: timedelta
-) -> list[tuple[datetime, Shown]]:
+    shown: MountedTls, pair: Pair, authority: str, every: timedelta
+) -> list[tuple[datetime, MountedTls]]:
     """All changes of the mounted files with their times, until the rotation is complete."""
     found, now = [(NOW, shown)], NOW - every
     while now < NOW + 8 * SETTLE:
@@ -125,13 +125,13 @@ def steps(
 
 
 def test_the_first_certificate_is_used_at_once() -> None:
-    assert rotate(None, GOOD, AUTHORITY.certificate, NOW) == Shown(
+    assert rotate(None, GOOD, AUTHORITY.certificate, NOW) == MountedTls(
         GOOD, AUTHORITY.certificate, f"{NOW:%Y-%m-%dT%H:%M:%SZ}"
     )
 
 
 def test_a_renewal_by_the_same_authority_is_one_step() -> None:
-    shown = Shown(GOOD, AUTHORITY.certificate, "2020-01-01T00:00:00Z")
+    shown = MountedTls(GOOD, AUTHORITY.certificate, "2020-01-01T00:00:00Z")
     assert rotate(shown, RENEWED, AUTHORITY.certificate, NOW).pair == RENEWED
 
 
@@ -141,7 +141,7 @@ def test_a_renewal_by_the_same_authority_is_one_step() -> None:
 def test_a_new_authority_is_trusted_before_its_use_and_the_old_one_until_its_end(
     every: timedelta,
 ) -> None:
-    shown = Shown(GOOD, certificates.join(AUTHORITY.certificate), "2020-01-01T00:00:00Z")
+    shown = MountedTls(GOOD, certificates.join(AUTHORITY.certificate), "2020-01-01T00:00:00Z")
     found = steps(shown, FOREIGN, certificates.join(OTHER.certificate), every)
     assert [one.pair for _, one in found] == [GOOD, GOOD, FOREIGN, FOREIGN]
     assert certificates.blocks(found[-1][1].trust) == certificates.blocks(OTHER.certificate)
@@ -152,7 +152,7 @@ def test_a_new_authority_is_trusted_before_its_use_and_the_old_one_until_its_end
 
 
 def test_a_rotation_can_be_reversed_halfway() -> None:
-    shown = Shown(GOOD, certificates.join(AUTHORITY.certificate), "2020-01-01T00:00:00Z")
+    shown = MountedTls(GOOD, certificates.join(AUTHORITY.certificate), "2020-01-01T00:00:00Z")
     half = rotate(shown, FOREIGN, certificates.join(OTHER.certificate), NOW)
     back = steps(half, GOOD, certificates.join(AUTHORITY.certificate), timedelta(minutes=1))
     assert all(one.pair == GOOD for _, one in back)

@@ -12,7 +12,7 @@ from context_operator.planning.observed import (
     parse_pod,
     pod_addresses,
 )
-from context_operator.policies import Taken, policy_status
+from context_operator.policies import AcceptedPolicy, policy_status
 from context_operator.resources import names
 from context_operator.resources.spec import parse_cluster, parse_policy
 
@@ -110,13 +110,13 @@ def test_the_status_of_a_policy_counts_the_nodes_that_loaded_it() -> None:
         NodePolicies(4, "demo-3", True, 0, {}),
     ]
     status = policy_status(
-        policy, Taken(7, "2026-01-01T00:00:00Z"), follows, "", "2026-01-01T00:00:00Z"
+        policy, AcceptedPolicy(7, "2026-01-01T00:00:00Z"), follows, "", "2026-01-01T00:00:00Z"
     )
     assert (status["loaded"], status["loadedGeneration"]) == ("2/4", 3)
     assert [one["generation"] for one in status["nodes"]] == [4, 0, 0, 4]
     whole = policy_status(
         policy,
-        Taken(7, "2026-01-01T00:00:00Z"),
+        AcceptedPolicy(7, "2026-01-01T00:00:00Z"),
         [follows[0], follows[3]],
         "",
         "2026-01-01T00:00:00Z",
@@ -149,7 +149,7 @@ def test_the_status_of_a_policy_says_that_its_endpoint_fails() -> None:
         ),
         ([NodePolicies(1, "demo-0", True, 3, {"p": 7})], ("True", "No node reports a failure.")),
     ):
-        taken = Taken(7, "2026-01-01T00:00:00Z")
+        taken = AcceptedPolicy(7, "2026-01-01T00:00:00Z")
         status = policy_status(policy, taken, follows, "", "2026-01-01T00:00:00Z")
         working = next(one for one in status["conditions"] if one["type"] == "Working")
         assert (working["status"], working["message"]) == expected

@@ -27,7 +27,9 @@ async def read_state(kube: KubeClient, job: Object, now: str) -> JobState:
     return state
 
 
-async def read_needs(kube: KubeClient, namespace: str, destination: Destination) -> tuple[str, str]:
+async def check_references(
+    kube: KubeClient, namespace: str, destination: Destination
+) -> tuple[str, str]:
     """Check that the Secrets and other objects named by a backup destination exist. Returns an
     error message, which is empty if they do, and a hash of their contents. Raises `KubeError`."""
     secret, authority = destination.credentials_secret_ref, destination.ca_secret_ref

@@ -108,7 +108,7 @@ class BackupKeeper:
                 " and create another ContextBackup."
             )
             return await self._records.write(backup, FAILED, "NotConfigured", sentence, fields)
-        missing, _ = await jobs.read_needs(self._kube, meta.namespace, wished.destination)
+        missing, _ = await jobs.check_references(self._kube, meta.namespace, wished.destination)
         if missing:
             return await self._records.write(backup, FAILED, "CannotStart", missing, fields)
         name = backup_status.stored_name(backup)

@@ -50,38 +50,41 @@ class Restorer:
     def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
 
-    async def record_wish(self, cluster: Cluster, known: Object) -> Object:
+    async def record_request(self, cluster: Cluster, identity_map: Object) -> Object:
         """Record in the identity ConfigMap whether the spec asks for a restore, and return the
         ConfigMap. Changes nothing once the cluster has started."""
-        data = known["data"]
+        data = identity_map["data"]
         wish = None if cluster.spec.bootstrap.from_backup is None else names.RESTORE_PENDING
         if data.get(names.BOOTSTRAPPED) == "true" or data.get(names.RESTORE) == wish:
-            return known
+            return identity_map
         await self._record(cluster, wish)
-        return {**known, "data": {**data, names.RESTORE: wish}}
+        return {**identity_map, "data": {**data, names.RESTORE: wish}}
 
     async def keep(
         self,
         cluster: Cluster,
-        known: Object,
+        identity_map: Object,
         observed: Observed,
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
         """Start and track the restore Job. Returns `outcome` with `status.restore` filled in, and
         marked as stalled if the user must act."""
-        if await self._begins_again(cluster, known, observed, outcome):
+        if await self._restart_if_empty(cluster, identity_map, observed, outcome):
             sentence = "All volumes are empty, so the cluster starts again from its last backup."
             about = "ContextCluster", cluster.metadata
             await create_event(self._kube, about, "Warning", "Recovery", sentence, self._now())
             decision = Decision(Wait(), "Bootstrap", sentence=sentence)
-            return _with(replace(outcome, decision=decision), PENDING, sentence)
+            return _with_phase(replace(outcome, decision=decision), PENDING, sentence)
         if not observed.is_restoring:
-            return replace(outcome, restore=await self._after(cluster, known))
+            return replace(outcome, restore=await self._final_status(cluster, identity_map))
         meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
         job = await self._kube.get("Job", meta.namespace, name)
         # The result of a Job that was made for another cluster of this name must not count.
-        if job is not None and _annotation(job, names.RESTORE_INTO) != known["metadata"]["uid"]:
+        if (
+            job is not None
+            and _annotation(job, names.RESTORE_INTO) != identity_map["metadata"]["uid"]
+        ):
             return await self._discard(cluster, job, outcome)
         state = None if job is None else await jobs.read_state(self._kube, job, self._now())
         match state:
@@ -91,39 +94,41 @@ class Restorer:
                 await self._finish(cluster, fields)
                 body = {"spec": {"ttlSecondsAfterFinished": backup_jobs.KEPT_S}}
                 await self._kube.patch("Job", meta.namespace, name, body)
-                return _with(outcome, RUNNING, OPENING)
+                return _with_phase(outcome, RUNNING, OPENING)
             case _ if cluster.spec.bootstrap.from_backup is None:
-                return _with(outcome, RUNNING, await self._cancel(cluster, job, admin))
+                return _with_phase(outcome, RUNNING, await self._cancel(cluster, job, admin))
             case job_state.Active(""):
                 sentence = f"Restoring. See the progress with: kubectl logs --follow job/{name}"
-                return _with(outcome, RUNNING, sentence)
+                return _with_phase(outcome, RUNNING, sentence)
         try:
-            wanted = await self._job(cluster, known, outcome.image)
+            wanted = await self._job(cluster, identity_map, outcome.image)
         except NoSource as problem:
             # Objects that are applied together with the cluster appear before it has started.
             stall = problem.reason if observed.is_bootstrapped else ""
-            return _with(outcome, FAILED if stall else PENDING, str(problem), stall)
+            return _with_phase(outcome, FAILED if stall else PENDING, str(problem), stall)
         if job is None:
             is_moving = outcome.decision.operation or (outcome.moves_left and not outcome.blocked)
             if is_moving or not is_complete(observed):
-                return _with(outcome, PENDING, "The restore waits until all nodes have replicas.")
+                return _with_phase(
+                    outcome, PENDING, "The restore waits until all nodes have replicas."
+                )
             await self._kube.create(wanted)
-            return _with(outcome, RUNNING, "Restoring.")
+            return _with_phase(outcome, RUNNING, "Restoring.")
         # The user has changed the source or its Secrets, and a Job's template is immutable.
         if _annotation(job, names.RESTORE_FROM) != _annotation(wanted, names.RESTORE_FROM):
             return await self._discard(cluster, job, outcome)
         assert state is not None
         if isinstance(state, job_state.Active):
-            return _with(outcome, RUNNING, f"Restoring again after: {state.cause}")
+            return _with_phase(outcome, RUNNING, f"Restoring again after: {state.cause}")
         if isinstance(state, job_state.Blocked):
             sentence = f"The restore cannot start: {state.cause}"
             is_lasting = state.waited_s >= STALL_S
-            return _with(outcome, PENDING, sentence, "RestoreBlocked" if is_lasting else "")
+            return _with_phase(outcome, PENDING, sentence, "RestoreBlocked" if is_lasting else "")
         sentence = f"The restore failed: {state.cause} {AGAIN.format(name)}"
-        return _with(outcome, FAILED, sentence, "RestoreFailed")
+        return _with_phase(outcome, FAILED, sentence, "RestoreFailed")
 
-    async def _begins_again(
-        self, cluster: Cluster, known: Object, observed: Observed, outcome: ReconcileOutcome
+    async def _restart_if_empty(
+        self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
         """Schedule a restore under a new cluster id if the resource was recreated without its
         volumes, as by Velero. Returns whether it did so.
@@ -132,7 +137,11 @@ class Restorer:
         user.
         """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
-        if wished is None or not wished.optional or known["data"].get(names.SERVED_UID) == meta.uid:
+        if (
+            wished is None
+            or not wished.optional
+            or identity_map["data"].get(names.SERVED_UID) == meta.uid
+        ):
             return False
         rejection = outcome.decision.rejection
         if is_empty := rejection is not None and rejection.reason == "DataMissing":
@@ -176,17 +185,17 @@ class Restorer:
     async def _finish(self, cluster: Cluster, fields: Object) -> None:
         await self._record(cluster, json.dumps({**fields, "finishedAt": self._now()}))
 
-    async def _job(self, cluster: Cluster, known: Object, image: str) -> Object:
+    async def _job(self, cluster: Cluster, identity_map: Object, image: str) -> Object:
         """Build the restore Job for the current spec. Raises `NoSource`."""
         meta = cluster.metadata
         source, name = await self._source(cluster)
-        missing, entries = await jobs.read_needs(self._kube, meta.namespace, source)
+        missing, entries = await jobs.check_references(self._kube, meta.namespace, source)
         if missing:
             raise NoSource("RestoreBlocked", f"The restore cannot start: {missing}")
         spec = backup_jobs.restore(cluster, source, name, image, assigns_user=self._assigns_user)
         job = backup_jobs.job(cluster, names.restore_job(meta.name), spec, names.owner(cluster))
         job["metadata"]["annotations"] |= {
-            names.RESTORE_INTO: known["metadata"]["uid"],
+            names.RESTORE_INTO: identity_map["metadata"]["uid"],
             names.RESTORE_FROM: identity.short_hash(json.dumps(spec, sort_keys=True), entries),
         }
         return job
@@ -216,11 +225,11 @@ class Restorer:
             raise NoSource("BackupIncomplete", f"ContextBackup {name} is {phase}; name another.")
         raise NoSource("", f"The restore waits for ContextBackup {name}.")
 
-    async def _after(self, cluster: Cluster, known: Object) -> Object:
+    async def _final_status(self, cluster: Cluster, identity_map: Object) -> Object:
         """Return `status.restore` for a cluster with no pending restore, and create an event if its
         phase has changed."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
-        if recorded := known["data"].get(names.RESTORE):
+        if recorded := identity_map["data"].get(names.RESTORE):
             fields = {"phase": COMPLETED, **json.loads(recorded)}
             sentence = {
                 COMPLETED: f"Restored {backup_status.contents(fields)} from"
@@ -253,16 +262,16 @@ class Restorer:
         meta = job["metadata"]
         if _annotation(job, names.RESTORE_INTO) is None:
             sentence = f"Job {meta['name']} already exists and is no restore; delete it."
-            return _with(outcome, FAILED, sentence, "RestoreBlocked")
+            return _with_phase(outcome, FAILED, sentence, "RestoreBlocked")
         await self._kube.delete("Job", cluster.metadata.namespace, meta["name"], meta["uid"])
-        return _with(outcome, PENDING, "The restore starts again.")
+        return _with_phase(outcome, PENDING, "The restore starts again.")
 
     async def _record(self, cluster: Cluster, value: str | None) -> None:
         meta, body = cluster.metadata, {"data": {names.RESTORE: value}}
         await self._kube.patch("ConfigMap", meta.namespace, names.identity(meta.name), body)
 
 
-def _with(
+def _with_phase(
     outcome: ReconcileOutcome, phase: str, sentence: str, stall: str = ""
 ) -> ReconcileOutcome:
     outcome = replace(outcome, restore={"phase": phase, "message": sentence})

@@ -183,7 +183,7 @@ def _check_handshake(pair: Pair, authority: str) -> None:
             client = ssl.create_default_context(cafile=paths["ca"])
             # `_check_form` has already checked the host names.
             client.check_hostname = False
-            _meet(server, client)
+            _handshake(server, client)
         except (ssl.SSLError, ValueError) as error:
             reason = (
                 getattr(error, "verify_message", "") or getattr(error, "reason", "") or str(error)
@@ -193,7 +193,7 @@ def _check_handshake(pair: Pair, authority: str) -> None:
             ) from None
 
 
-def _meet(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> None:
+def _handshake(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> None:
     """Make a TLS handshake. Raises `ssl.SSLError`."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [dialing.wrap_bio(down, up), accepting.wrap_bio(up, down, server_side=True)]

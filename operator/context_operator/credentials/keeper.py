@@ -24,7 +24,7 @@ from context_operator.resources.triggers import record_request
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class NodeAccess:
     """What the operator needs to call the nodes: its API key, and the CA certificates to trust
     (PEM, empty without TLS)."""
 
@@ -33,10 +33,10 @@ class Known:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class Credentials:
     """The state of a cluster's credentials after the operator has updated them."""
 
-    known: Known
+    access: NodeAccess
     errors: list[str]
     """Error messages about invalid credentials from the user. The previous values stay in use."""
     news: list[str]
@@ -80,7 +80,7 @@ class CredentialKeeper:
 
     async def keep(
         self, cluster: Cluster, *, has_begun: bool, is_plain: bool, is_restoring: bool
-    ) -> Kept:
+    ) -> Credentials:
         """Create or update all credentials. Raises `Unusable` if pods need a credential that is
         invalid.
 
@@ -133,8 +133,8 @@ class CredentialKeeper:
         found = [await self._get("Secret", cluster, one) or {} for one in mounted]
         keys = entries(found[0]).get(names.KEYS_FILE, "")
         uses_tls = cluster.spec.is_tls or not is_plain
-        return Kept(
-            Known(operator_key, await self._trust(cluster) if uses_tls else ""),
+        return Credentials(
+            NodeAccess(operator_key, await self._trust(cluster) if uses_tls else ""),
             errors,
             news,
             revocations(before.lines, keys.splitlines(), before.issued, operator_key),
@@ -144,11 +144,11 @@ class CredentialKeeper:
             lacks_certificate=lacks_certificate,
         )
 
-    async def read(self, cluster: Cluster) -> Known:
+    async def read(self, cluster: Cluster) -> NodeAccess:
         """Read the credentials with which the operator calls the nodes, without changing
         anything."""
         secret = await self._get("Secret", cluster, names.secrets(cluster.metadata.name))
-        return Known(entries(secret).get("operator-key", ""), await self._trust(cluster))
+        return NodeAccess(entries(secret).get("operator-key", ""), await self._trust(cluster))
 
     async def _trust(self, cluster: Cluster) -> str:
         """Read the CA certificates that verify the nodes. This ignores `spec.tls`, because pods

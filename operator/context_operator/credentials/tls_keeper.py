@@ -31,7 +31,7 @@ CHECK_AGAIN = timedelta(minutes=10)
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class MountedTls:
     """The TLS files that nodes mount: a certificate with its key, and the trusted CAs. `since` is
     the time of their last change (RFC 3339)."""
 
@@ -66,11 +66,13 @@ class TlsKeeper:
         uid, last = cluster.metadata.uid, self._peers_kept
         if last is not None and last[0] == uid and abs(now - last[1]) < PEERS_AGAIN:
             return
-        shown = parse_tls_secret(await self._get("Secret", cluster, names.peer_tls(name)))
+        mounted = parse_tls_secret(await self._get("Secret", cluster, names.peer_tls(name)))
         pair, authority = await self._self_signed(
-            cluster, names.peer_authority_key(name), [tls.pod_hosts(cluster)], shown, now
+            cluster, names.peer_authority_key(name), [tls.pod_hosts(cluster)], mounted, now
         )
-        await self._show(cluster, names.peer_tls(name), rotate(shown, pair, authority, now))
+        await self._write_secret(
+            cluster, names.peer_tls(name), rotate(mounted, pair, authority, now)
+        )
         self._peers_kept = uid, now
 
     async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
@@ -81,32 +83,32 @@ class TlsKeeper:
         the nodes switch to it.
         """
         name, now = names.tls(cluster.metadata.name), datetime.fromisoformat(self._now())
-        shown = parse_tls_secret(await self._get("Secret", cluster, name))
-        pair, authority = await self._given(cluster, shown, now, is_in_use)
-        if not is_in_use and shown is not None and shown.pair != pair:
-            shown = None
-        turned = rotate(shown, pair, authority, now)
-        await self._show(cluster, name, turned)
-        await self._apply(tls.authority(cluster, turned.trust))
-        if turned.pair == pair:
+        mounted = parse_tls_secret(await self._get("Secret", cluster, name))
+        pair, authority = await self._given(cluster, mounted, now, is_in_use)
+        if not is_in_use and mounted is not None and mounted.pair != pair:
+            mounted = None
+        rotated = rotate(mounted, pair, authority, now)
+        await self._write_secret(cluster, name, rotated)
+        await self._apply(tls.authority(cluster, rotated.trust))
+        if rotated.pair == pair:
             return ""
         return (
             "The nodes get a certificate of another authority at"
-            f" {datetime.fromisoformat(turned.since) + SETTLE:%H:%M:%S} UTC. Apps must read"
+            f" {datetime.fromisoformat(rotated.since) + SETTLE:%H:%M:%S} UTC. Apps must read"
             f" ConfigMap {names.authority(cluster.metadata.name)}, or the Secret of their"
             " ContextKey, again before that."
         )
 
-    async def _show(self, cluster: Cluster, name: str, shown: Shown) -> None:
-        await self._apply(tls.secret(cluster, name, shown.pair, shown.trust, shown.since))
+    async def _write_secret(self, cluster: Cluster, name: str, mounted: MountedTls) -> None:
+        await self._apply(tls.secret(cluster, name, mounted.pair, mounted.trust, mounted.since))
 
     async def _given(
-        self, cluster: Cluster, shown: Shown | None, now: datetime, is_in_use: bool
+        self, cluster: Cluster, mounted: MountedTls | None, now: datetime, is_in_use: bool
     ) -> tuple[Pair, str]:
         """Return the certificate that `spec.tls` asks for, and its CA certificates."""
         if cluster.spec.tls.mode == "SelfSigned":
             signer = names.authority_key(cluster.metadata.name)
-            return await self._self_signed(cluster, signer, tls.hosts(cluster), shown, now)
+            return await self._self_signed(cluster, signer, tls.hosts(cluster), mounted, now)
         name = await self._secret_with_certificate(cluster)
         found = await self._get("Secret", cluster, name)
         if found is None:
@@ -129,14 +131,19 @@ class TlsKeeper:
                 self._passed = checked, now
         except BadCertificate as problem:
             self._passed = None
-            stays = " The previous one stays in use." if shown is not None and is_in_use else ""
+            stays = " The previous one stays in use." if mounted is not None and is_in_use else ""
             raise Unusable(
                 f"The certificate in Secret {name} cannot be used: {problem}{stays}"
             ) from problem
         return pair, certificates.join(authority)
 
     async def _self_signed(
-        self, cluster: Cluster, name: str, hosts: list[str], shown: Shown | None, now: datetime
+        self,
+        cluster: Cluster,
+        name: str,
+        hosts: list[str],
+        mounted: MountedTls | None,
+        now: datetime,
     ) -> tuple[Pair, str]:
         """Return a certificate for `hosts`, and the certificate of the CA in Secret `name` that
         signed it. Creates or renews both as needed."""
@@ -156,8 +163,8 @@ class TlsKeeper:
                 body = {"stringData": {"ca.crt": authority.certificate}}
                 await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
             trust = certificates.join(authority.certificate)
-            if shown is not None and certificates.is_good(shown.pair, trust, hosts, now):
-                return shown.pair, trust
+            if mounted is not None and certificates.is_good(mounted.pair, trust, hosts, now):
+                return mounted.pair, trust
             return certificates.issue(authority, hosts, now), trust
         except (ValueError, TypeError) as problem:
             raise Unusable(
@@ -184,7 +191,7 @@ class TlsKeeper:
         return await self._kube.get(kind, cluster.metadata.namespace, name)
 
 
-def rotate(shown: Shown | None, pair: Pair, authority: str, now: datetime) -> Shown:
+def rotate(mounted: MountedTls | None, pair: Pair, authority: str, now: datetime) -> MountedTls:
     """Return the TLS files for the next step of a rotation to the certificate `pair`, which the CA
     `authority` has signed.
 
@@ -192,18 +199,18 @@ def rotate(shown: Shown | None, pair: Pair, authority: str, now: datetime) -> Sh
     finally trust only the new CA. A renewal by the same CA takes one step.
     """
     at = f"{now:%Y-%m-%dT%H:%M:%SZ}"
-    if shown is None:
-        return Shown(pair, authority, at)
-    wanted, trusted = set(certificates.blocks(authority)), set(certificates.blocks(shown.trust))
-    is_settled = now >= datetime.fromisoformat(shown.since) + SETTLE
+    if mounted is None:
+        return MountedTls(pair, authority, at)
+    wanted, trusted = set(certificates.blocks(authority)), set(certificates.blocks(mounted.trust))
+    is_settled = now >= datetime.fromisoformat(mounted.since) + SETTLE
     if not wanted <= trusted:
-        return Shown(shown.pair, certificates.join(shown.trust, authority), at)
-    if shown.pair != pair:
-        return Shown(pair, shown.trust, at) if is_settled or trusted == wanted else shown
-    return Shown(pair, authority, at) if trusted != wanted and is_settled else shown
+        return MountedTls(mounted.pair, certificates.join(mounted.trust, authority), at)
+    if mounted.pair != pair:
+        return MountedTls(pair, mounted.trust, at) if is_settled or trusted == wanted else mounted
+    return MountedTls(pair, authority, at) if trusted != wanted and is_settled else mounted
 
 
-def parse_tls_secret(secret: Object | None) -> Shown | None:
+def parse_tls_secret(secret: Object | None) -> MountedTls | None:
     """Parse the TLS Secret that pods mount. Returns None if it is missing or incomplete."""
     if secret is None:
         return None
@@ -213,7 +220,7 @@ def parse_tls_secret(secret: Object | None) -> Shown | None:
         datetime.fromisoformat(since)
     except ValueError:
         since = "1970-01-01T00:00:00Z"
-    shown = Shown(
+    mounted = MountedTls(
         Pair(held.get("tls.crt", ""), held.get("tls.key", "")), held.get("ca.crt", ""), since
     )
-    return shown if shown.trust and shown.pair.certificate and shown.pair.key else None
+    return mounted if mounted.trust and mounted.pair.certificate and mounted.pair.key else None

@@ -207,7 +207,7 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
         _of_services,
         _of_gateways,
         _of_operator,
-        _of_copies,
+        _of_archive_and_backups,
     )
     found: list[Rule] = [
         {
@@ -439,7 +439,7 @@ def _of_operator(target: Target | None) -> Iterator[Alert]:
     )
 
 
-def _of_copies(target: Target | None) -> Iterator[Alert]:
+def _of_archive_and_backups(target: Target | None) -> Iterator[Alert]:
     """Yield the alerts about the Postgres archive and backups."""
     yield Alert(
         "ArchiveLate",
