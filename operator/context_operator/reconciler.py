@@ -9,7 +9,8 @@ is created before any pod and never replaced.
 """
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from context_node.control.admin.client import AdminError
@@ -53,7 +54,7 @@ from context_operator.planning.observed import (
 )
 from context_operator.planning.scaling import keep_factor
 from context_operator.planning.shortfall import SILENCE, find_shortfall
-from context_operator.planning.steps import Decision, ReconcileOutcome
+from context_operator.planning.steps import Decision, Diagnosis, ReconcileOutcome
 from context_operator.planning.storage import Claim
 from context_operator.policies import PolicyKeeper
 from context_operator.reporter import Reporter
@@ -107,6 +108,40 @@ class Result:
     is_gone: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class _ClusterState:
+    """Everything that a reconcile has read and derived before it plans."""
+
+    cluster: Cluster
+    """The ContextCluster with the operator's adjustments, such as inherited pull secrets."""
+    identity_map: Object
+    credentials: Credentials | None
+    """The cluster's credentials. None if the cluster is paused or they could not be prepared, in
+    which case no step may be taken."""
+    stateful_set: Object | None
+    pods: list[Object]
+    claims: list[Claim]
+    inherited_pull_secrets: tuple[str, ...]
+    image: str
+    default_image: str
+    desired: Desired
+    observed: Observed
+    admin: OperatorAdmin | None
+    """A client for the node that reported the cluster's state, or None if no node did."""
+    scaling_stall: Diagnosis | None
+    """Why the cluster keeps more nodes than its spec asks for, if it does."""
+
+
+@dataclass(slots=True)
+class _Progress:
+    """The results of a reconcile so far. Each phase updates them in place, so that its finished
+    work is still reported if it fails halfway."""
+
+    outcome: ReconcileOutcome
+    errors: list[str]
+    resize_error: str = ""
+
+
 class ClusterReconciler:
     """Brings one cluster in line with its ContextCluster resource. It holds only connections,
     timers and caches, so a restart of the operator loses nothing."""
@@ -156,115 +191,168 @@ class ClusterReconciler:
         if found is None or "deletionTimestamp" in found["metadata"]:
             # Kubernetes cleans up, by owner references and the retention policy of the claims.
             return Result(0.0, is_gone=True)
+        state, errors = await self._gather_state(found)
+        progress = _Progress(_plan(state, errors), errors)
+        await self._act(state, progress)
+        with _collect_rejection(progress.errors):
+            await self._run_jobs(state, progress)
+            gateway = await gateway_state(self._kube, state.cluster)
+            progress.outcome = replace(progress.outcome, gateway=gateway)
+            # The spec as the user wrote it, without the copies of the operator's pull secrets.
+            progress.errors += await missing_secrets(self._kube, parse_cluster(found))
+        return await self._report(state, progress)
+
+    def policies_changed(self) -> None:
+        """Read the ContextPolicies again in the next reconcile."""
+        self._policies.forget()
+
+    # --- the phases of a reconcile ------------------------------------------------------------
+
+    async def _gather_state(self, resource: Object) -> tuple[_ClusterState, list[str]]:
+        """Gather the cluster's state from Kubernetes and the nodes, and return it with any error
+        messages. Also prepares the credentials, because the nodes respond only with those."""
         stateful_set = await self._kube.get("StatefulSet", self._namespace, self._name)
-        cluster = with_restart(parse_cluster(found), stateful_set)
+        cluster = with_restart(parse_cluster(resource), stateful_set)
         inherited = () if cluster.spec.image_pull_secrets else self._environment.pull_secrets
         cluster = pull_secrets.with_pull_secrets(cluster, inherited)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
-        unpatched = await self._inherit(cluster, pods)
+
+        # Metadata is patched before any object is applied; `Inheritance.keep` says why.
+        metadata_errors = await self._inherit(cluster, pods)
         identity_map, credentials, errors = await self._prepare(cluster, stateful_set, pods)
-        errors += unpatched
+        errors += metadata_errors
         if credentials is not None and credentials.lacks_certificate:
+            # A pod that is restarted for TLS could not start without the certificate.
             cluster = without_tls(cluster)
-        pinned = identity.default_image(cluster, identity_map)
-        image = choose_image(cluster, pinned, self._environment.default_image)
+
+        default_image = identity.default_image(cluster, identity_map)
+        image = choose_image(cluster, default_image, self._environment.default_image)
         desired = build_desired(cluster, image, self._pod_to_replace(cluster))
         claims = await self._claims()
         observed, admin = await self._observe(cluster, identity_map, stateful_set, pods, claims)
-        # The kept volumes of removed pods are resized when their pods return.
-        claims = [
-            claim for claim in claims if claim.ordinal < (observed.set_replicas or observed.kept)
-        ]
-        cluster, desired, kept_nodes = keep_factor(cluster, desired, observed)
+        cluster, desired, scaling_stall = keep_factor(cluster, desired, observed)
         if credentials is not None and stateful_set is not None:
-            try:
+            with _collect_rejection(errors):
                 observed = await self._with_free_machine(cluster, desired, observed, stateful_set)
-            except KubeError as problem:
-                errors.append(self._refused(problem))
-        if credentials is not None or desired.paused:
-            decision = plan.plan(desired, observed)
-        else:
-            decision = Decision(steps.Wait(), sentence=errors[0])
-        outcome = ReconcileOutcome(decision, image, default_image=pinned)
-        rejection = ""
-        if kept_nodes is not None:
-            outcome = outcome.with_stall(*kept_nodes)
-        if stateful_set is not None and not desired.paused:
-            errors += await self._applier.budget(cluster, observed)
+
+        size = observed.set_replicas or observed.kept
+        state = _ClusterState(
+            cluster=cluster,
+            identity_map=identity_map,
+            credentials=credentials,
+            stateful_set=stateful_set,
+            pods=pods,
+            # Volumes that scaled-down pods have left behind are resized when those pods return.
+            claims=[claim for claim in claims if claim.ordinal < size],
+            inherited_pull_secrets=inherited,
+            image=image,
+            default_image=default_image,
+            desired=desired,
+            observed=observed,
+            admin=admin,
+            scaling_stall=scaling_stall,
+        )
+        return state, errors
+
+    async def _act(self, state: _ClusterState, progress: _Progress) -> None:
+        """Deliver the credentials, apply the cluster's objects, and take the planned step."""
+        cluster, observed, credentials = state.cluster, state.observed, state.credentials
+        if state.stateful_set is not None and not state.desired.paused:
+            progress.errors += await self._applier.budget(cluster, observed)
         if credentials is None or observed.is_restoring:
             await report_delay(self._kube, cluster, self._environment.now())
-        if credentials is not None:
-            try:
-                # Apart from the rest, so that a revocation and a repair never delay each other.
-                waiting = await self._deliver_credentials(cluster, credentials, observed, pods)
-                outcome = replace(outcome, credentials=waiting)
-            except KubeError as problem:
-                errors.append(self._refused(problem))
-            try:
-                errors += await self._applier.pull_secrets(cluster, inherited)
-                errors += await self._applier.everything(cluster, observed, stateful_set, image)
-                await self._reporter.report_missing_kinds(cluster, self._applier.missing_kinds)
-                rejection = await self._keep_volumes(cluster, stateful_set, claims, image)
-                await self._investigator.wake(cluster, observed, claims)
-                await self._rotate_secret(cluster, observed)
-                outcome = await self._executor.take(cluster, observed, self._nodes, admin, outcome)
-                level = upgrade.level_due(cluster, desired, observed, self._environment.now())
-                if level is not None and admin is not None:
-                    await admin.raise_level(level)
-                # The policies of a backup come first.
-                await self._policies.keep(cluster, None if observed.is_restoring else admin)
-                errors += self._policies.problems
-            except AdminError as problem:
-                logger.info(
-                    "%s/%s: not done: %s",
-                    self._namespace,
-                    self._name,
-                    problem,
-                    extra={"event": "step_failed"},
-                )
-                # While nodes are missing, their rejections add nothing to the status.
-                errors += [TransientProblem(problem)] if is_complete(observed) else []
-            except (Unusable, Foreign) as problem:
-                errors.append(str(problem))
-            except KubeError as problem:
-                errors.append(self._refused(problem))
+        if credentials is None:
+            return
+        # Errors are caught separately here, so that revoking a key and repairing the cluster never
+        # delay each other.
+        with _collect_rejection(progress.errors):
+            waiting = await self._deliver_credentials(cluster, credentials, observed, state.pods)
+            progress.outcome = replace(progress.outcome, credentials=waiting)
         try:
-            if credentials is not None and not observed.is_hibernating:
-                outcome = await self._restorer.keep(cluster, identity_map, observed, admin, outcome)
-            outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
-            outcome = replace(outcome, gateway=await gateway_state(self._kube, cluster))
-            # The spec as the user wrote it, without the copies of the operator's pull secrets.
-            errors += await missing_secrets(self._kube, parse_cluster(found))
+            await self._apply_objects(state, progress)
+            await self._take_step(state, progress)
+        except AdminError as problem:
+            logger.info(
+                "%s/%s: not done: %s",
+                self._namespace,
+                self._name,
+                problem,
+                extra={"event": "step_failed"},
+            )
+            # While nodes are missing, the status already explains why requests fail.
+            if is_complete(observed):
+                progress.errors.append(TransientProblem(problem))
+        except (Unusable, Foreign) as problem:
+            progress.errors.append(str(problem))
         except KubeError as problem:
-            errors.append(self._refused(problem))
-        lack = find_shortfall(observed)
+            progress.errors.append(_describe_rejection(problem))
+
+    async def _apply_objects(self, state: _ClusterState, progress: _Progress) -> None:
+        """Bring the cluster's Kubernetes objects and volumes in line with its spec."""
+        cluster, observed, image = state.cluster, state.observed, state.image
+        stateful_set, claims = state.stateful_set, state.claims
+        progress.errors += await self._applier.pull_secrets(cluster, state.inherited_pull_secrets)
+        progress.errors += await self._applier.everything(cluster, observed, stateful_set, image)
+        await self._reporter.report_missing_kinds(cluster, self._applier.missing_kinds)
+        progress.resize_error = await self._keep_volumes(cluster, stateful_set, claims, image)
+        await self._investigator.wake(cluster, observed, claims)
+        await self._rotate_secret(cluster, observed)
+
+    async def _take_step(self, state: _ClusterState, progress: _Progress) -> None:
+        """Take the planned step, finalize an upgrade that is due, and sync the policies."""
+        cluster, observed, admin = state.cluster, state.observed, state.admin
+        progress.outcome = await self._executor.take(
+            cluster, observed, self._nodes, admin, progress.outcome
+        )
+        level = upgrade.level_due(cluster, state.desired, observed, self._environment.now())
+        if level is not None and admin is not None:
+            await admin.raise_level(level)
+        # A backup brings its own policies, so the ContextPolicies wait until it is restored.
+        await self._policies.keep(cluster, None if observed.is_restoring else admin)
+        progress.errors += self._policies.problems
+
+    async def _run_jobs(self, state: _ClusterState, progress: _Progress) -> None:
+        """Start and track the Jobs that restore and back up the cluster."""
+        cluster, observed = state.cluster, state.observed
+        if state.credentials is not None and not observed.is_hibernating:
+            progress.outcome = await self._restorer.keep(
+                cluster, state.identity_map, observed, state.admin, progress.outcome
+            )
+        backups = await self._backups.keep(cluster, observed, state.image)
+        progress.outcome = replace(progress.outcome, backups=backups)
+
+    async def _report(self, state: _ClusterState, progress: _Progress) -> Result:
+        """Diagnose any problems, write the status and events, and choose the next pause."""
+        cluster, desired, observed = state.cluster, state.desired, state.observed
+        errors, lack = progress.errors, find_shortfall(observed)
+        # The reasons in SILENCE share one timer, so alternating between them does not restart it.
         lacking = "" if lack is None else "silence" if lack.reason in SILENCE else lack.reason
         outcome = replace(
-            outcome,
+            progress.outcome,
             error=" ".join(errors),
             error_s=self._failing.read("error" if errors else ""),
             lacking_s=self._lacking.read(lacking),
             volumes=storage.assess(
-                claims, cluster.spec.storage, rejection, self._environment.now()
+                state.claims, cluster.spec.storage, progress.resize_error, self._environment.now()
             ),
         )
         cause = await self._investigator.find_cause(
-            cluster, desired, observed, stateful_set, pods, claims
+            cluster, desired, observed, state.stateful_set, state.pods, state.claims
         )
         outcome = self._stalls.assess(cluster, outcome, cause, errors, lack)
         await self._reporter.report(cluster, desired, observed, outcome)
         lack = lack or gateway_status.lack(cluster, outcome.gateway)
         return Result(_pause(outcome, is_lacking=lack is not None))
 
+    # --- prepare ------------------------------------------------------------------------------
+
     async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[str]:
-        """Copy `spec.inheritedMetadata` to the cluster's existing objects. Returns error
-        messages."""
-        try:
-            if not cluster.spec.paused:
+        """Copy `spec.inheritedMetadata` to the existing objects. Returns error messages."""
+        errors: list[str] = []
+        if not cluster.spec.paused:
+            with _collect_rejection(errors):
                 await self._inheritance.keep(cluster, pods)
-        except KubeError as problem:
-            return [self._refused(problem)]
-        return []
+        return errors
 
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
@@ -306,16 +394,7 @@ class ClusterReconciler:
             await self._connect(await self._credentials.read(cluster))
             return identity_map, None, [str(problem)]
         except KubeError as problem:
-            return identity_map, None, [self._refused(problem)]
-
-    @staticmethod
-    def _refused(problem: KubeError) -> str:
-        """Turn a Kubernetes error into a message for the status. Re-raises the error if the API
-        server did not respond."""
-        if problem.status == 0:
-            raise problem
-        said = f"Kubernetes refused: {problem}"
-        return said if problem.is_permanent else TransientProblem(said)
+            return identity_map, None, [_describe_rejection(problem)]
 
     # --- observe ------------------------------------------------------------------------------
 
@@ -460,6 +539,8 @@ class ClusterReconciler:
         ((state, held_id),) = found
         return held_id if state in ("member", "waiting") else None
 
+    # --- credentials and volumes --------------------------------------------------------------
+
     async def _connect(self, access: NodeAccess) -> None:
         """Use these credentials for the nodes from now on."""
         if access != self._access:
@@ -517,9 +598,34 @@ class ClusterReconciler:
         if sentence := await self._credentials.rotate_secret(cluster, accepted):
             await self._reporter.event(cluster, "Normal", "SecretRotation", sentence)
 
-    def policies_changed(self) -> None:
-        """Read the policies again in the next reconcile."""
-        self._policies.forget()
+
+def _plan(state: _ClusterState, errors: list[str]) -> ReconcileOutcome:
+    """Choose the step of this reconcile, and return it as the initial outcome."""
+    if state.credentials is not None or state.desired.paused:
+        decision = plan.plan(state.desired, state.observed)
+    else:
+        # The first error says why the credentials could not be prepared.
+        decision = Decision(steps.Wait(), sentence=errors[0])
+    outcome = ReconcileOutcome(decision, state.image, default_image=state.default_image)
+    return outcome if state.scaling_stall is None else outcome.with_stall(*state.scaling_stall)
+
+
+@contextmanager
+def _collect_rejection(errors: list[str]) -> Iterator[None]:
+    """If Kubernetes rejects a request in the block, append the message to `errors` and go on."""
+    try:
+        yield
+    except KubeError as problem:
+        errors.append(_describe_rejection(problem))
+
+
+def _describe_rejection(problem: KubeError) -> str:
+    """Turn a Kubernetes error into a message for the status. Re-raises the error if the API server
+    did not respond."""
+    if problem.status == 0:
+        raise problem
+    message = f"Kubernetes refused: {problem}"
+    return message if problem.is_permanent else TransientProblem(message)
 
 
 def _pause(outcome: ReconcileOutcome, *, is_lacking: bool) -> float:
