@@ -301,16 +301,7 @@ def policy_status(
         if isinstance(response, AcceptedPolicy)
         else max((one.policies.get(meta.name, 0) for one in reports), default=0)
     )
-    nodes = [
-        {
-            "name": one.name,
-            "generation": accepted
-            if one.is_alive and (one.policies.get(meta.name, 0) >= newest or not one.replicas)
-            else 0,
-            "message": "" if one.is_alive else "does not respond",
-        }
-        for one in reports
-    ]
+    nodes = [_node_status(one, meta.name, newest, accepted) for one in reports]
     loaded = sum(bool(one["generation"]) for one in nodes)
     outvoted = is_accepted and policy.spec.default and first != meta.name
     remark = f" It is not the default, because {first} is an older default." if outvoted else ""
@@ -319,6 +310,12 @@ def policy_status(
     rejection = "" if is_accepted else str(response)
     everywhere = bool(accepted) and loaded == len(nodes)
     kept = f" The nodes follow generation {accepted}." if rejection and accepted else ""
+    if rejection:
+        ready_reason = "Invalid"
+    elif not everywhere:
+        ready_reason = "NodesMissing"
+    else:
+        ready_reason = "AnotherDefault" if outvoted else "AppliedOnAllNodes"
     found: list[tuple[str, bool | None, str, str]] = [
         (
             "Accepted",
@@ -329,13 +326,7 @@ def policy_status(
         (
             "Ready",
             is_accepted and everywhere,
-            "Invalid"
-            if rejection
-            else "NodesMissing"
-            if not everywhere
-            else "AnotherDefault"
-            if outvoted
-            else "AppliedOnAllNodes",
+            ready_reason,
             f"{rejection}{kept}" or f"{loaded} of {len(nodes)} nodes have loaded it.{remark}",
         ),
     ]
@@ -345,15 +336,7 @@ def policy_status(
     ):
         found.append(("Stalled", True, "Invalid", rejection))
     if policy.spec.strategy in EXTERNAL_STRATEGIES:
-        errors = [one.errors[meta.name] for one in reports if meta.name in one.errors]
-        found.append(
-            (
-                "Working",
-                not errors,
-                "CompactionFailing" if errors else "NoFailures",
-                errors[0] if errors else "No node reports a failure.",
-            )
-        )
+        found.append(("Working", *_working(meta.name, reports)))
     return {
         "observedGeneration": meta.generation,
         "loaded": f"{loaded}/{len(nodes)}",
@@ -362,6 +345,25 @@ def policy_status(
         "nodes": nodes,
         "conditions": merged(policy.status.get("conditions") or [], found, meta.generation, now),
     }
+
+
+def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) -> Object:
+    """Build one node's entry in a policy's status. Nodes and Kubernetes count generations
+    separately: the nodes' generation `stored` corresponds to the resource's `accepted`."""
+    # Policies are stored in the shards, so a node without replicas has nothing to load.
+    is_current = report.policies.get(policy, 0) >= stored or not report.replicas
+    return {
+        "name": report.name,
+        "generation": accepted if report.is_alive and is_current else 0,
+        "message": "" if report.is_alive else "does not respond",
+    }
+
+
+def _working(policy: str, reports: list[NodePolicies]) -> tuple[bool, str, str]:
+    """Return the status, reason and message of a policy's `Working` condition."""
+    if errors := [one.errors[policy] for one in reports if policy in one.errors]:
+        return False, "CompactionFailing", errors[0]
+    return True, "NoFailures", "No node reports a failure."
 
 
 def _refused_s(policy: ContextPolicy, now: str) -> float:

@@ -118,14 +118,7 @@ class Restorer:
         if _annotation(job, names.RESTORE_FROM) != _annotation(wanted, names.RESTORE_FROM):
             return await self._discard(cluster, job, outcome)
         assert state is not None
-        if isinstance(state, job_state.Active):
-            return _with_phase(outcome, RUNNING, f"Restoring again after: {state.cause}")
-        if isinstance(state, job_state.Blocked):
-            sentence = f"The restore cannot start: {state.cause}"
-            is_lasting = state.waited_s >= STALL_S
-            return _with_phase(outcome, PENDING, sentence, "RestoreBlocked" if is_lasting else "")
-        sentence = f"The restore failed: {state.cause} {AGAIN.format(name)}"
-        return _with_phase(outcome, FAILED, sentence, "RestoreFailed")
+        return _with_job_problem(outcome, state, name)
 
     async def _restart_if_empty(
         self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
@@ -269,6 +262,22 @@ class Restorer:
     async def _record(self, cluster: Cluster, value: str | None) -> None:
         meta, body = cluster.metadata, {"data": {names.RESTORE: value}}
         await self._kube.patch("ConfigMap", meta.namespace, names.identity(meta.name), body)
+
+
+def _with_job_problem(
+    outcome: ReconcileOutcome,
+    state: job_state.Active | job_state.Blocked | job_state.Failed,
+    name: str,
+) -> ReconcileOutcome:
+    """Return `outcome` with the status of a restore Job that is retrying, blocked or failed."""
+    if isinstance(state, job_state.Active):
+        return _with_phase(outcome, RUNNING, f"Restoring again after: {state.cause}")
+    if isinstance(state, job_state.Blocked):
+        sentence = f"The restore cannot start: {state.cause}"
+        is_lasting = state.waited_s >= STALL_S
+        return _with_phase(outcome, PENDING, sentence, "RestoreBlocked" if is_lasting else "")
+    sentence = f"The restore failed: {state.cause} {AGAIN.format(name)}"
+    return _with_phase(outcome, FAILED, sentence, "RestoreFailed")
 
 
 def _with_phase(

@@ -119,18 +119,7 @@ class CredentialKeeper:
                 await tolerate(problem, names.tls)
         before = await self._key_file(cluster)
         errors += await self._keys(cluster, operator_key, has_begun, is_restoring, before, news)
-        name, postgres = cluster.metadata.name, cluster.spec.archive.postgres
-        mounted = [
-            names.keys(name),
-            names.secrets(name),
-            names.peer_tls(name),
-            *([names.tls(name)] * cluster.spec.is_tls),
-            names.compactor_keys(name),
-            *([postgres.secret_ref.name] if postgres is not None else []),
-            *([entry.name] if (entry := embeddings.secret(cluster)) is not None else []),
-            *filter(None, [buckets.node_secret(cluster.spec.files.object_storage)]),
-        ]
-        found = [await self._get("Secret", cluster, one) or {} for one in mounted]
+        found = [await self._get("Secret", cluster, one) or {} for one in _mounted_secrets(cluster)]
         keys = entries(found[0]).get(names.KEYS_FILE, "")
         uses_tls = cluster.spec.is_tls or not is_plain
         return Credentials(
@@ -291,3 +280,18 @@ class CredentialKeeper:
 
     async def _get(self, kind: str, cluster: Cluster, name: str) -> Object | None:
         return await self._kube.get(kind, cluster.metadata.namespace, name)
+
+
+def _mounted_secrets(cluster: Cluster) -> list[str]:
+    """Return the names of the Secrets with credentials that nodes mount, the key file first."""
+    name, postgres = cluster.metadata.name, cluster.spec.archive.postgres
+    return [
+        names.keys(name),
+        names.secrets(name),
+        names.peer_tls(name),
+        *([names.tls(name)] * cluster.spec.is_tls),
+        names.compactor_keys(name),
+        *([postgres.secret_ref.name] if postgres is not None else []),
+        *([entry.name] if (entry := embeddings.secret(cluster)) is not None else []),
+        *filter(None, [buckets.node_secret(cluster.spec.files.object_storage)]),
+    ]

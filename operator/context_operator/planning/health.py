@@ -136,10 +136,12 @@ def pending(
         left = f"{wording.pods(outdated).capitalize()} {has} outdated settings."
         return Diagnosis("Paused" if desired.paused else reason, decision.sentence or left)
     lack = find_shortfall(observed)
-    if lack is not None and not (
-        settled and lack.reason not in ("DiskFull", "PodsNotReady") and outcome.lacking_s < GRACE_S
-    ):
-        return lack
+    if lack is not None:
+        may_be_brief = lack.reason not in ("DiskFull", "PodsNotReady")
+        # `Ready` must not flap during an election.
+        is_tolerated = settled and may_be_brief and outcome.lacking_s < GRACE_S
+        if not is_tolerated:
+            return lack
     if outcome.volumes.lack is not None:
         return outcome.volumes.lack
     if outcome.credentials and not settled:

@@ -35,10 +35,8 @@ from context_operator.planning.steps import (
 def plan(desired: Desired, observed: Observed) -> Decision:
     """Choose the next safe step from the observed state towards the desired state."""
     decision = _decide(desired, observed)
-    if decision.operation == "RollingUpdate" and observed.set_hash not in (
-        "",
-        desired.restart_hash,
-    ):
+    is_template_outdated = observed.set_hash not in ("", desired.restart_hash)
+    if decision.operation == "RollingUpdate" and is_template_outdated:
         # A pod that is deleted now would come back with the old settings. If Kubernetes rejects the
         # new template, this would repeat forever.
         sentence = "Waiting for the StatefulSet to have the new settings."

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from context_node.control.health.cluster_view import NodeView
+from context_node.control.health.cluster_view import ClusterView, NodeView
 from context_node.control.health.conditions import ABSENT
 from context_operator.planning import (
     gateway_status,
@@ -88,19 +88,26 @@ def build_status(
         status |= {"members": None, "shards": None}
     # Without a view these fields are left out, so they keep their last known values.
     if view is not None:
-        members = [node for node in view.nodes if node.number in observed.ordinals]
-        status["version"] = ", ".join(sorted({node.version for node in members if node.version}))
-        status["featureLevel"] = view.feature_level
-        status["members"] = [_member(node) for node in members]
-        status["shards"] = {
+        status |= _reported_by_nodes(observed, view)
+    return status
+
+
+def _reported_by_nodes(observed: Observed, view: ClusterView) -> Object:
+    """Build the status fields that come from the nodes' view of the cluster."""
+    members = [node for node in view.nodes if node.number in observed.ordinals]
+    return {
+        "version": ", ".join(sorted({node.version for node in members if node.version})),
+        "featureLevel": view.feature_level,
+        "members": [_member(node) for node in members],
+        "shards": {
             "summary": f"{view.shards_healthy}/{view.shards_total}",
             "total": view.shards_total,
             "healthy": view.shards_healthy,
             "leaderless": view.shards_leaderless,
             "underReplicated": view.shards_under_replicated,
             "replicationFactor": view.replication_factor,
-        }
-    return status
+        },
+    }
 
 
 def _endpoints(cluster: Cluster, is_tls: bool) -> Object:
