@@ -161,7 +161,7 @@ class Executor:
         for result in results:
             if isinstance(result, AdminError):
                 logger.info(
-                    "%s/%s: a leader stays for now: %s",
+                    "%s/%s: a leadership transfer failed: %s",
                     cluster.metadata.namespace,
                     cluster.metadata.name,
                     result,

@@ -79,7 +79,7 @@ class Lease:
                 await self._write(found, "")
         except KubeError as problem:
             logger.info(
-                "the Lease is not released: %s", problem, extra={"event": "lease_not_released"}
+                "could not release the Lease: %s", problem, extra={"event": "lease_not_released"}
             )
 
     async def _renew(self) -> bool:
@@ -99,7 +99,7 @@ class Lease:
         except (KubeError, TimeoutError) as problem:
             # 409: another operator was faster.
             logger.info(
-                "the Lease is not renewed: %s",
+                "could not acquire or renew the Lease: %s",
                 str(problem) or "no response",
                 extra={"event": "lease_not_renewed"},
             )

@@ -188,7 +188,7 @@ class PolicyKeeper:
                 return str(problem)
             if problem.status:
                 logger.info(
-                    "%s/%s: policy %s is sent later: %s",
+                    "%s/%s: sending policy %s failed and will be retried: %s",
                     self._namespace,
                     self._cluster,
                     policy.metadata.name,

@@ -273,7 +273,7 @@ class ClusterReconciler:
             await self._take_step(state, progress)
         except AdminError as problem:
             logger.info(
-                "%s/%s: not done: %s",
+                "%s/%s: a request to the nodes failed and will be retried: %s",
                 self._namespace,
                 self._name,
                 problem,

@@ -254,7 +254,7 @@ class Restorer:
     ) -> ReconcileOutcome:
         meta = job["metadata"]
         if _annotation(job, names.RESTORE_INTO) is None:
-            sentence = f"Job {meta['name']} already exists and is no restore; delete it."
+            sentence = f"Job {meta['name']} already exists and is not a restore Job; delete it."
             return _with_phase(outcome, FAILED, sentence, "RestoreBlocked")
         await self._kube.delete("Job", cluster.metadata.namespace, meta["name"], meta["uid"])
         return _with_phase(outcome, PENDING, "The restore starts again.")

@@ -137,7 +137,7 @@ def _is_due(found: x509.Certificate, now: datetime) -> bool:
 def _signing_key(authority: Pair) -> ec.EllipticCurvePrivateKey:
     key = serialization.load_pem_private_key(authority.key.encode(), password=None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise TypeError("its key is no ECDSA key")
+        raise TypeError("its key is not an ECDSA key")
     return key
 
 

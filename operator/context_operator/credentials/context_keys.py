@@ -329,7 +329,7 @@ async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
     """Report on new and changed ContextKeys that their cluster cannot accept keys at the moment.
     Raises `KubeError`."""
     meta = cluster.metadata
-    why = "is paused" if cluster.spec.paused else "takes no keys now; see its status"
+    why = "is paused" if cluster.spec.paused else "cannot accept keys now; see its status"
     state = Diagnosis("ClusterNotReady", f"ContextCluster {meta.name} {why}.")
     for key in await list_keys(kube, meta.namespace, meta.name):
         if not _is_ready(key):
@@ -340,7 +340,7 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
     """Return why a ContextKey may not write the Secret that it names, or None if it may."""
     name, ref = key.secret_name, key.spec.key_secret_ref
     if ref is not None and ref.name == name:
-        sentence = f"Secret {name} is that of spec.keySecretRef; set another spec.secretName."
+        sentence = f"Secret {name} is used by spec.keySecretRef; set another spec.secretName."
         return Diagnosis("SecretConflict", sentence)
     if secret is not None and _owns(key, secret):
         return None
