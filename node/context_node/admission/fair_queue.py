@@ -1,9 +1,10 @@
-"""Decides which requests run in a turn of the event loop, and which are refused. It needs no I/O
-and no clock.
+"""Decides which requests run in each iteration (*turn*) of the event loop, and which are refused.
+It needs no I/O and no clock.
 
-Requests wait in flows: one for each client and lane. A turn runs them for one slice of time, and
-the flow that has used the least time goes first (start-time fair queueing: Goyal et al., 1996). A
-flow whose queue stays long loses its oldest requests (CoDel, as in Maurer: Fail at Scale, 2015).
+A *flow* is one client's requests of one kind, such as its reads. Each iteration runs requests for
+one time slice, and the flow that has used the least time goes first (start-time fair queueing:
+Goyal et al., 1996). A flow is *light* if it has used no more than its fair share. If a flow's queue
+stays long, its oldest requests are refused (CoDel, as in Maurer: Fail at Scale, 2015).
 
 Invariant: the new requests of a flow start in order.
 """
@@ -18,87 +19,99 @@ from itertools import chain, islice
 from context_node.base.config.settings import KIB, MIB, AdmissionLimits
 
 SLICE_S = 0.001
-"""Time after which a turn starts no more work."""
+"""Length of a time slice. After it, no more requests start in the same event loop iteration."""
 REST_TURNS = 2
-"""Turns after a full slice in which only light flows run, so that requests in progress advance.
-Fewer than the log's `QUIET_TURNS`: its batch stays open."""
+"""Number of event loop iterations, after a full time slice, in which only clients with little load
+may run. This lets requests in progress advance. It is below the log writer's `QUIET_TURNS`, so the
+current batch of writes stays open."""
 LONG_REST_TURNS = 10
-"""The same while a light flow has a request in progress. The log's batch closes."""
+"""Number of event loop iterations for which busy clients are held back while a client with little
+load has a request in progress. It is long enough for the current batch of writes to be
+committed."""
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
-"""Length of a turn after which so many light flows may start a small request without the queue.
-The queue takes two more turns, and under large writes those are long too."""
+"""When an event loop iteration takes longer than `LONG_TURN_S`, up to `OVERTAKERS_MAX` small
+requests may skip the queue. Queueing costs two more iterations, which are long too under large
+writes."""
 BUSY_TURN_S = 0.004
-"""Length of a turn that has had much other work than its slice."""
+"""An event loop iteration that takes longer than this was spent mostly on work other than
+requests."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
-"""Multiples of `queue_wait_s`: how long requests may wait in a burst, in a flow whose queue has
-stayed long, and at all."""
+"""How long a request may be queued, in multiples of `queue_wait_s`: during a burst, under lasting
+overload, and at the very most."""
 SHORT_QUEUE = 8
-"""Number of waiting requests of a flow that are no overload, however slow the node is."""
+"""A client's queue of up to this many requests never counts as overload, however slow the node
+is."""
 JOBS_MAX = 8
-"""Number of a flow's requests between two slices or in threads at which it starts no more."""
+"""A client starts no more requests of one kind while this many are paused or running in threads."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
-"""Rates of a flow's refusals and of their bodies above which `retry_after_s` grows, because
-refusing takes time too."""
+"""When a client's requests are refused faster than these rates, it is told to wait longer before it
+retries, because refusing takes time too."""
 REJECTED_SHARE = 0.1
-"""A flow whose requests start fast may have more refusals: this share of its starts."""
+"""Share of a client's request rate that may be refused before its retry delay grows. It applies if
+it is more than `REJECTIONS_PER_S`."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
-"""What a request in progress counts without its body."""
+"""Estimated memory of a request in progress, excluding its body."""
 BUFFERED_BYTES_MAX = 256 * KIB
 """About how much of a body is read from its socket before its request starts."""
 IDLE_FLOWS_MAX = 1024
 PEAK_FACTOR, PEAK_BYTES_MAX, SETTLE_S = 16, 144 * MIB, 1.5
-"""The memory that a large request and the flush after it may take: a multiple of its size, up to a
-maximum. While less is free, such requests start so far apart."""
+"""Storing a large request may take `PEAK_FACTOR` times its size in memory, up to `PEAK_BYTES_MAX`.
+While less than that is free, large requests start `SETTLE_S` apart."""
 FREE_BYTES_MIN = 40 * MIB
-"""While less than this is free too, none starts: a request may copy the largest window twice."""
+"""Free memory below which a large request waits unless its estimated peak fits. A request may copy
+the largest window twice."""
 
 
 class Lane(IntEnum):
-    """The kinds of requests of one client that do not wait for each other."""
+    """A kind of request. Each client has a queue for each kind, so its reads do not wait for its
+    writes."""
 
     READS = 0
     WRITES = 1
     UPLOADS = 2
     """Requests with large bodies."""
     STREAMS = 3
-    """Only the memory of open streams."""
+    """Accounts for the memory of open streams."""
 
 
 FlowId = tuple[str, Lane]
-"""A client (an API key's id, or else an address) and a lane."""
+"""Identifies a request queue by its client (an API key's id, or else an address) and kind of
+request."""
 
 
 @dataclass(slots=True, eq=False)
 class Flow:
-    """The requests of one client in one lane."""
+    """The queues and resource usage of one client for one kind of request."""
 
     new: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
     """Requests that wait to start, oldest first."""
     paused: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
-    """Requests that have started, and wait for another slice."""
+    """Requests that have started and are waiting for their next time slice."""
     prefers_new: bool = False
     spent_s: float = 0.0
-    """Virtual time: it grows by the time that the flow uses."""
+    """The event loop time charged to these requests: the virtual time of fair queueing."""
     tickets: int = 0
-    """Number of its requests, waiting or in progress."""
+    """Number of requests that are waiting or in progress."""
     thread_jobs: int = 0
     held_bytes: int = 0
     unsent_bytes: int = 0
-    """The part of `held_bytes` that is responses."""
+    """The part of `held_bytes` that is taken by unsent responses."""
     waiting_streams: int = 0
-    """Number of its streams that wait for memory, for their next messages or a file."""
+    """Number of streams that are waiting for memory to read their next messages or to send a
+    file."""
     late_since_s: float = 0.0
-    """The beginning of the period in which its queue has been too long."""
+    """When the queue began to be too long."""
     starts: int = 0
-    """Number of its requests that have started since then."""
+    """Number of requests that have started since `late_since_s`."""
     late_at_s: float = -math.inf
-    """The end of that period, so far."""
+    """When the queue was last seen to be too long."""
     is_overloaded: bool = False
-    """Whether that period is longer than a burst. Then an empty queue does not end it."""
+    """Whether the queue has been too long for more than a short burst. A queue that is empty for a
+    moment does not reset this."""
     return_at_s: float = 0.0
-    """When all its refused requests will have returned."""
+    """The time by which the client is expected to have retried all its refused requests."""
 
 
 @dataclass(slots=True, eq=False)
@@ -109,19 +122,25 @@ class Ticket:
     body_bytes: int
     arrived_s: float
     is_new: bool
-    """Whether it has yet to start, and so may be refused."""
+    """Whether the request has not started yet, and so may still be refused."""
     held_bytes: int = 0
     is_reservation: bool = False
     """Whether `body_bytes` stands for stored data that a request is about to read."""
 
 
 class FairQueue:
-    """The caller's duties for each request: `arrive`; `try_run` or `try_overtake`, and if these
-    fail `wait` and `try_run` again whenever `next_turn` names the request; the same before each
-    later slice, without `try_overtake`; `leave`.
+    """Shares the event loop's time and the memory for requests fairly among clients.
 
-    It calls `next_turn` once in each turn of the event loop while `is_busy`, and from time to time
-    while requests wait. Times are monotonic seconds."""
+    For each request, the caller must:
+
+    1. Call `arrive`, and then `try_run` or `try_overtake`.
+    2. If both fail, call `wait`, and then `try_run` whenever `next_turn` returns the request.
+    3. Ask in the same way before each later time slice, but without `try_overtake`.
+    4. Call `leave`.
+
+    The caller also calls `next_turn` once in each event loop iteration while `is_busy`, and from
+    time to time while requests wait. Times are monotonic seconds.
+    """
 
     def __init__(self, limits: AdmissionLimits) -> None:
         self.held_bytes = 0
@@ -129,52 +148,58 @@ class FairQueue:
         self.waiting = 0
         """Number of requests that wait to start."""
         self.is_busy = False
-        """Whether work has run in this turn, or is ready for the next."""
+        """Whether a request has run in this event loop iteration, or is ready to run in the
+        next."""
         self.large_bytes = limits.in_flight_bytes_max // 4
-        """Size above which a request starts only on a node that is almost empty."""
+        """Size above which a request starts only while other requests hold almost no memory."""
         self.free_bytes: Callable[[], float] = lambda: math.inf
         """Measures the memory that the process has left."""
         self._large_at_s: float | None = None
-        """When the last large request started; None if that is `SETTLE_S` ago."""
+        """When the last large request started; None if that was more than `SETTLE_S` ago."""
         self._limits = limits
         self._flows: dict[FlowId, Flow] = {}
         self._flows_max = IDLE_FLOWS_MAX
         self._backlogged: dict[Flow, None] = {}
         self._buffered_bytes = 0
         self._floor_s = 0.0
-        """The virtual time of the node. An idle flow saves no credit below it."""
+        """The node's virtual time. A client's `spent_s` is raised to at least this value, so that
+        it cannot save up credit while idle."""
         self._is_contended = False
-        """Whether waiting requests are ready, so that no other may overtake them."""
+        """Whether queued requests are ready to run, so that new arrivals must queue too."""
         self._running: Ticket | None = None
-        """The request that began to run last in this turn, at `_running_since_s`."""
+        """The last request that was allowed to run in this event loop iteration."""
         self._running_since_s = 0.0
         self._slice_ends_s = 0.0
         self._runs = 0
-        """Number of requests that ran in this turn."""
+        """Number of requests that ran in this event loop iteration."""
         self._calls = 2
-        """Number of requests to call in a turn: a few more than fitted into the last slice."""
+        """Number of queued requests to wake at once: a few more than fitted into the last time
+        slice."""
         self._rest_turns = 0
         self._light: Ticket | None = None
-        """The newest request in progress that overtook others as the only one of its flow."""
+        """The newest request in progress that went ahead of others because its client has little
+        load."""
         self._turn_ended_s = math.inf
-        """When the last turn ended, if requests were waiting."""
+        """When the last event loop iteration ended; infinite if no request was waiting."""
         self._turn_s = 0.0
-        """The length of that turn, if they were waiting before it too."""
+        """Duration of the last event loop iteration; 0 if no request was waiting when it began."""
         self._overtakers = 0
-        """Number of requests that have passed the queue in this turn."""
+        """Number of requests that have skipped the queue in this event loop iteration."""
 
     def flow(self, id: FlowId) -> Flow:
-        """The flow with this id. It may be forgotten while it has no requests and no memory."""
+        """Return the queues of a client and kind of request, creating them if needed. They may be
+        discarded while they hold no requests and no memory."""
         return self._flows.get(id) or self._add_flow(id)
 
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
-        """Register a request. Unless it `is_new`, it holds no memory and is never refused."""
+        """Register a request. With `is_new=False`, it reserves no memory and is never refused."""
         flow = self.flow(id)
         flow.tickets += 1
         return Ticket(flow, body_bytes, now_s, is_new)
 
     def try_run(self, ticket: Ticket, now_s: float, is_called: bool = False) -> bool:
-        """Let a request start or continue now, if it may. `is_called`: by `next_turn`."""
+        """Start or resume a request if it may run now, and return whether it may. Pass `is_called`
+        if `next_turn` has chosen the request."""
         flow, running = ticket.flow, self._running
         if running is not None and now_s >= self._slice_ends_s:
             return False
@@ -183,6 +208,7 @@ class FairQueue:
         if self._is_contended and not is_called:
             return False
         if ticket.is_new:
+            # New requests of a flow start in order, so only the oldest one may.
             if (flow.new and next(iter(flow.new)) is not ticket) or not self._may_start(ticket):
                 return False
         elif not self._may_continue(flow):
@@ -195,8 +221,8 @@ class FairQueue:
         return True
 
     def try_overtake(self, ticket: Ticket, now_s: float) -> bool:
-        """Let a request start that has just arrived and could not run, if turns are long and it
-        is the only one of its flow."""
+        """Let a small new request skip the queue if the event loop is slow and the client has no
+        other request of this kind. Returns whether the request may start."""
         flow, is_overdue = ticket.flow, now_s - self._slice_ends_s > LONG_TURN_S
         is_long = self._turn_s > LONG_TURN_S or (self._running is not None and is_overdue)
         is_small = ticket.is_new and ticket.body_bytes <= REQUEST_BYTES
@@ -204,13 +230,15 @@ class FairQueue:
         if not (is_long and flow.tickets == 1 and is_small and has_room):
             return False
         self._overtakers += 1
+        # The request is not timed, so its flow is charged a whole slice.
         flow.spent_s = max(flow.spent_s, self._floor_s) + SLICE_S
         ticket.is_new = False
         self.hold(ticket, REQUEST_BYTES + ticket.body_bytes)
         return True
 
     def wait(self, ticket: Ticket) -> bool:
-        """Queue a request that could not run. False: it is refused, as the queues are full."""
+        """Queue a request that could not run. Returns False if the queues are full and it is
+        refused."""
         flow = ticket.flow
         if not ticket.is_new:
             flow.paused[ticket] = None
@@ -241,21 +269,21 @@ class FairQueue:
             self._backlogged.pop(flow, None)
 
     def leave(self, ticket: Ticket) -> None:
-        """A request that does not wait has ended, or was refused."""
+        """Release the memory of a request that has ended or was refused. It must not be queued."""
         if ticket is self._light:
             self._light = None
         ticket.flow.tickets -= 1
         self.hold(ticket, -ticket.held_bytes)
 
     def hold(self, ticket: Ticket, size: int) -> None:
-        """Count `size` more bytes for a request until it leaves."""
+        """Charge `size` more bytes of memory to a request until it ends."""
         ticket.held_bytes += size
         ticket.flow.held_bytes += size
         self.held_bytes += size
 
     def may_grow(self, ticket: Ticket, size: int) -> bool:
-        """Whether a request that has started may hold `size` more bytes, by the rule for new ones.
-        One request of each flow always may."""
+        """Whether a running request may take `size` more bytes of memory. One request for each
+        client and kind always may, so that no client starves."""
         flow, free = ticket.flow, self._limits.in_flight_bytes_max - self.held_bytes
         return flow.held_bytes <= flow.tickets * REQUEST_BYTES or flow.held_bytes + 2 * size <= free
 
@@ -265,7 +293,8 @@ class FairQueue:
         return self.held_bytes > bytes_max and min(own, self.held_bytes - own) > bytes_max // 8
 
     def add_unsent(self, flow: Flow, size: int) -> None:
-        """Count bytes of a response that its client has not taken; negative when it has."""
+        """Add `size` to the response bytes that a client has not read yet. Pass a negative size
+        once it has read them."""
         flow.unsent_bytes += size
         flow.held_bytes += size
         self.held_bytes += size
@@ -278,8 +307,8 @@ class FairQueue:
         )
 
     def next_turn(self, now_s: float) -> tuple[list[Ticket], list[Ticket]]:
-        """End a turn. Returns the requests to call in the next one, in order, and those that are
-        refused."""
+        """Finish an event loop iteration. Returns the requests to wake in the next one, in order,
+        and the requests to refuse."""
         if self._running is not None:
             self._end_slice(now_s)
         if self._large_at_s is not None and now_s - self._large_at_s > SETTLE_S:
@@ -291,6 +320,7 @@ class FairQueue:
             self._rest_turns = 0
             return [], []
         flows = sorted(self._backlogged, key=lambda flow: flow.spent_s)
+        # Refusals are limited in each turn, so the flows that used the most time come first.
         late = chain.from_iterable(self._late(flow, now_s) for flow in reversed(flows))
         refused = list(islice(late, REJECTIONS_PER_TURN_MAX))
         for ticket in refused:
@@ -304,7 +334,8 @@ class FairQueue:
         return called, refused
 
     def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
-        """The pause for a refused request. A large body adds to it, because it is still read."""
+        """Return the `Retry-After` seconds for a refused request. A large body makes the delay
+        longer, because the node still has to read it."""
         flow, sent_bytes = ticket.flow, 0 if ticket.is_reservation else ticket.body_bytes
         starts_per_s = flow.starts / max(1, now_s - flow.late_since_s)
         rejections_per_s = max(REJECTIONS_PER_S, REJECTED_SHARE * starts_per_s)
@@ -320,13 +351,17 @@ class FairQueue:
                 for known, flow in self._flows.items()
                 if flow.tickets or flow.held_bytes
             }
+            # Doubling keeps the cost of these sweeps constant for each new flow.
             self._flows_max = 2 * len(self._flows) + IDLE_FLOWS_MAX
         flow = self._flows[id] = Flow()
         return flow
 
     def _is_light(self, flow: Flow) -> bool:
-        """A flow is charged with the rest of the turn in which it runs last. In busy turns that is
-        mostly other work, such as flushes, so there a lone new request counts as light too."""
+        """Whether a client has used no more than its fair share of time.
+
+        The last request of an event loop iteration is charged for the rest of it, which on a busy
+        node is mostly unrelated work. So there, a client with a single new request qualifies too.
+        """
         is_lone = self._turn_s > BUSY_TURN_S and flow.tickets == 1 and bool(flow.new)
         return is_lone or flow.spent_s <= self._floor_s
 
@@ -335,9 +370,12 @@ class FairQueue:
         return len(flow.paused) + flow.thread_jobs < JOBS_MAX and self._fits(ticket)
 
     def _fits(self, ticket: Ticket) -> bool:
-        """A flow may hold as much as stays free, so others always find room (Choudhury and Hahne:
-        Dynamic Queue Length Thresholds, 1998). Its large requests get an eighth together, or run
-        one by one. Any body fits into an empty node."""
+        """Whether there is enough memory to start a request.
+
+        A client may hold as much as stays free, so others always find room (Choudhury and Hahne:
+        Dynamic Queue Length Thresholds, 1998). Its large requests share an eighth of the budget, or
+        run one by one. Any body fits on an idle node.
+        """
         bytes_max = self._limits.in_flight_bytes_max
         whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8
         size = min(whole, self.large_bytes)
@@ -368,7 +406,8 @@ class FairQueue:
             flow.starts += 1
             self.hold(ticket, REQUEST_BYTES + ticket.body_bytes)
             if ticket.body_bytes > BUFFERED_BYTES_MAX:
-                # Its work comes only with its body. Many would start before any has taken time.
+                # End the slice now. The real work begins only when the body has arrived, so many
+                # large requests would otherwise start before any is charged.
                 self._slice_ends_s = self._large_at_s = now_s
 
     def _end_slice(self, now_s: float) -> None:
@@ -385,7 +424,7 @@ class FairQueue:
         self._running, self._runs = None, 0
 
     def _late(self, flow: Flow, now_s: float) -> Iterator[Ticket]:
-        """The requests of a flow that have waited too long, oldest first."""
+        """Yield a client's queued requests that have waited too long, oldest first."""
         wait_s = self._limits.queue_wait_s
         grace_s = (BURST_FACTOR - 1) * wait_s
         if now_s - flow.late_at_s > grace_s:
@@ -402,8 +441,8 @@ class FairQueue:
             yield ticket
 
     def _ready(self, flow: Flow) -> Iterator[Ticket]:
-        """The requests of a flow that may run. New and paused ones go first in turn, so that long
-        work and short requests both advance."""
+        """Return a client's requests that may run. New and paused requests take turns at going
+        first, so that long work and short requests both advance."""
         new = flow.new if flow.new and self._may_start(next(iter(flow.new))) else ()
         paused = flow.paused if self._may_continue(flow) else ()
         flow.prefers_new = not flow.prefers_new

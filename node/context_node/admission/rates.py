@@ -15,11 +15,12 @@ import msgspec
 from context_node.state.api.errors import RateLimited
 
 BURST_S = 2.0
-"""An idle key may send the requests of this time at once, and at least one."""
+"""An idle API key may send this many seconds' worth of requests at once, and at least one
+request."""
 
 
 class KeyCounts(msgspec.Struct, array_like=True):
-    """What became of the requests of one key."""
+    """How many requests an API key has sent, and how many its limits have refused."""
 
     requests: int = 0
     rate_limited: int = 0
@@ -27,22 +28,23 @@ class KeyCounts(msgspec.Struct, array_like=True):
 
 
 class KeyReport(msgspec.Struct, array_like=True):
-    """What a node tells the others about a key with limits, since its last report."""
+    """An API key's usage on one node since that node last reported it to the others."""
 
     spent_s: float = 0.0
-    """The admitted requests, divided by the rate."""
+    """Seconds of the key's allowance that were used: the admitted requests divided by its rate."""
     rate_limited: int = 0
     storage_limited: int = 0
 
 
 class KeyRates:
-    """The buckets and counts of one node, by key id. Times are monotonic seconds."""
+    """One node's token buckets and request counts for all API keys. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self.counts: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
-        """Of this node, since its start."""
+        """Each API key's request counts on this node since it started."""
         self.reported: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
-        """The refusals that other nodes have reported since then."""
+        """Each API key's refused requests that other nodes have reported since this node
+        started."""
         self._full_at_s: dict[str, float] = {}
         self._unsent: dict[str, KeyReport] = {}
         self._listener: Callable[[], None] = lambda: None
@@ -67,21 +69,21 @@ class KeyRates:
         self._report(key_id).spent_s += cost_s
 
     def count_storage_limited(self, key_id: str) -> None:
-        """A write of this key did not fit into its storage limit."""
+        """Count a write that was refused by this API key's storage limit."""
         self.counts[key_id].storage_limited += 1
         self._report(key_id).storage_limited += 1
 
     def on_unsent(self, listener: Callable[[], None]) -> None:
-        """Call `listener` when `take_reports` begins to have something."""
+        """Call `listener` when there is new usage to report after the last `take_reports`."""
         self._listener = listener
 
     def take_reports(self) -> dict[str, KeyReport]:
-        """What the other nodes must learn. Each report is returned once."""
+        """Return and reset each API key's usage that has not been reported to other nodes yet."""
         reports, self._unsent = self._unsent, {}
         return reports
 
     def receive(self, reports: Mapping[str, KeyReport], now_s: float) -> None:
-        """Take over the reports of another node."""
+        """Charge the usage that another node has reported to this node's token buckets."""
         for key_id, report in reports.items():
             full_at_s = max(self._full_at_s.get(key_id, now_s), now_s)
             self._full_at_s[key_id] = full_at_s + report.spent_s

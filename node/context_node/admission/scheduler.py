@@ -1,5 +1,5 @@
-"""Runs the `FairQueue` on the event loop: requests wait here to start, and between their slices. A
-task finds its request in a context variable, so no function has to pass it on.
+"""Runs the `FairQueue` on the event loop. Requests wait here before they start and between their
+time slices. The current request is kept in a context variable, so no function has to pass it on.
 
 Invariant: a request that has started is refused only by `grow_body` and `reserve_memory`.
 """
@@ -19,19 +19,19 @@ from context_node.base.config.settings import MIB, AdmissionLimits
 from context_node.state.api.errors import Overloaded
 
 POLL_S = 0.05
-"""Interval at which requests that wait for memory or threads are checked for their age."""
+"""How often to check whether requests have waited too long for memory or threads."""
 THREADS_PER_FLOW_MAX = 2
 LARGE_WORK_BYTES = MIB
-"""Size of stored data from which `reserve_memory` counts it."""
+"""A request must reserve memory before it reads at least this much stored data."""
 COPIES = 4
-"""How often such data is in memory on its way: as rows, as objects, and encoded."""
+"""Number of copies of stored data that a read has in memory: as rows, as objects, and encoded."""
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
 
 Caller = tuple[FlowId, bool, int | None]
-"""For whom a node calls another: the flow, whether the call may be refused, and
-`Admitted.room_bytes`."""
+"""Describes the client on whose behalf one node calls another: its queue's id, whether the call may
+be refused, and the bytes left under its storage limit."""
 
 
 class Admission:
@@ -40,29 +40,31 @@ class Admission:
     def __init__(
         self, limits: AdmissionLimits | None = None, clock: Callable[[], float] = time.perf_counter
     ) -> None:
-        """`clock` returns monotonic seconds. That of the event loop is too coarse."""
+        """`clock` returns monotonic seconds. The event loop's own clock is too coarse."""
         self.queue = FairQueue(limits or AdmissionLimits())
         self.rates = KeyRates()
         self.refused = 0
         """Number of refused requests since the start."""
         self.clock = clock
         self._waiters: dict[Ticket, asyncio.Future[bool]] = {}
-        """The result is True for a call, and False for a refusal."""
+        """A future for each queued request: True when it may try to run, False when it is
+        refused."""
         self._siblings: dict[Ticket, asyncio.Event] = {}
-        """Wakes the other tasks of a request with the one that waits in the queue."""
+        """Only one task of a request waits in the queue. Its other tasks wait for this event."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
         self._context = Context()
-        """For callbacks, which must not keep a request alive."""
+        """Empty context variables for callbacks, which would otherwise keep a request alive."""
 
     async def admit(
         self, flow: FlowId, body_bytes: int = 0, is_new: bool = True, is_reservation: bool = False
     ) -> "Admitted":
         """Wait until a request may start. Use the result in a `with` block around its work.
 
-        Raises `Overloaded`. Unless the request `is_new`, it only waits for its turn: it holds no
-        memory, and is not refused."""
+        Raises `Overloaded`. With `is_new=False`, the request only waits for a time slice: it
+        reserves no memory and is never refused.
+        """
         now_s = self.clock()
         ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
         ticket.is_reservation = is_reservation
@@ -77,17 +79,19 @@ class Admission:
         return Admitted(self, flow, ticket)
 
     async def admit_call(self, caller: Caller) -> "Admitted":
-        """As `admit`, for a call of another node. That node counts the body.
+        """Wait until a request forwarded by another node may start. That node accounts for the
+        body.
 
-        Such calls have flows of their own. Otherwise two nodes could fill a client's memory with
-        requests that wait for each other."""
+        Forwarded requests have separate queues. Otherwise two nodes could fill a client's share of
+        memory with requests that wait for each other.
+        """
         (client, lane), is_new, room = caller
         admitted = await self.admit((f"forwarded {client}", lane), is_new=is_new)
         admitted.may_be_refused, admitted.room_bytes = False, room
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
-        """Wait until a request that has started may run. Its tasks share its slices."""
+        """Wait for a started request's next time slice, which all its tasks share."""
         while not self.queue.try_run(ticket, self.clock()):
             if ticket not in self._waiters:
                 return await self._wait(ticket)
@@ -96,7 +100,7 @@ class Admission:
 
     @asynccontextmanager
     async def thread_job(self, id: FlowId, flow: Flow) -> AsyncIterator[None]:
-        """Wait for one of a flow's threads, and hold it until the block ends."""
+        """Wait until the client may use another thread, and hold that slot until the block ends."""
         threads = self._threads.setdefault(id, asyncio.Semaphore(THREADS_PER_FLOW_MAX))
         flow.thread_jobs += 1
         try:
@@ -111,7 +115,8 @@ class Admission:
         self._released()
 
     def add_unsent(self, flow: Flow, size: int) -> None:
-        """See `FairQueue.add_unsent`."""
+        """Add `size` to the response bytes that a client has not read yet, or subtract it if
+        negative."""
         self.queue.add_unsent(flow, size)
         self._released()
 
@@ -171,25 +176,27 @@ class Admission:
 
 @dataclass(slots=True, eq=False)
 class Admitted:
-    """A request that has started. In its `with` block, the functions below work for it."""
+    """A request that was allowed to start. Inside its `with` block it is the current request, which
+    functions such as `next_slice` act on."""
 
     admission: Admission
     flow: FlowId
     ticket: Ticket
     may_be_refused: bool = True
-    """Whether another node may still refuse it."""
+    """Whether another node may still refuse this request because of overload."""
     has_ended: bool = False
-    """Tasks that it has created may live longer, and inherit the context variable."""
+    """Whether the request is over. Tasks that it created may outlive it and still refer to it."""
     room_bytes: int | None = None
-    """How much data it may add; None without a storage limit."""
+    """Bytes that the request may add under its API key's storage limit; None without a limit."""
     reservation: Ticket | None = None
-    """Holds the memory of `reserve_memory`."""
+    """The ticket that holds the memory reserved by `reserve_memory`."""
     reserving: asyncio.Lock | None = None
     _token: "Token[Admitted | None]" = field(init=False, repr=False)
 
     @property
     def body_bytes(self) -> int:
-        """The size of its body; after `hold_body` the decompressed one."""
+        """The size of the request's body: as announced at first, and decompressed after
+        `hold_body`."""
         return self.ticket.held_bytes - REQUEST_BYTES
 
     def __enter__(self) -> "Admitted":
@@ -211,8 +218,8 @@ _CURRENT: ContextVar[Admitted | None] = ContextVar("request", default=None)
 
 
 async def next_slice() -> None:
-    """Call this between the steps of long work; a step should take about a millisecond at most. It
-    returns at once while the slice lasts. Outside a request it lets one turn pass."""
+    """Let other requests run if the current request has used up its time slice. Call this about
+    every millisecond during long work. Outside a request, it yields to the event loop once."""
     if (request := _current()) is None:
         await asyncio.sleep(0)
     else:
@@ -220,7 +227,7 @@ async def next_slice() -> None:
 
 
 async def in_slices(results: Iterable[Result]) -> list[Result]:
-    """The results of a generator, each of which is a step of long work."""
+    """Collect a slow generator's results into a list, letting other requests run between them."""
     collected = []
     for result in results:
         collected.append(result)
@@ -229,37 +236,39 @@ async def in_slices(results: Iterable[Result]) -> list[Result]:
 
 
 async def take_turn() -> None:
-    """Call this after a wait that may end for many requests at once, before their work. Outside a
-    request it does nothing."""
+    """Wait for the current request's next time slice. Call this after a wait that may wake many
+    requests at once. Outside a request it does nothing."""
     if (request := _current()) is not None:
         await request.admission.resume(request.ticket)
 
 
 async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:
-    """`asyncio.to_thread` within a `thread_job`."""
+    """Run `work` in a thread, within the current client's limit on threads."""
     async with thread_job():
         return await asyncio.to_thread(work, *args, **kwargs)
 
 
 async def in_thread_if(is_slow: bool, work: Callable[[], Result]) -> Result:
-    """The result of `work`. For quick work, a change to a thread and back would cost more."""
+    """Run `work` in a thread if `is_slow`, and otherwise directly, which is cheaper for quick
+    work."""
     return await in_thread(work) if is_slow else work()
 
 
 def thread_job() -> AbstractAsyncContextManager[None]:
-    """Hold this around work in a thread. Then no flow takes all threads, or starts requests faster
-    than its threads finish them."""
+    """Return a context manager to hold around work in a thread. It keeps a client from taking all
+    threads, and from starting requests faster than its threads finish them."""
     if (request := _current()) is None:
         return nullcontext()
     return request.admission.thread_job(request.flow, request.ticket.flow)
 
 
 async def reserve_memory(size: int) -> None:
-    """Call this before a request reads about `size` bytes of stored data. If that is much, the
-    request waits for the memory as a new one with a large body does, and holds it until it ends. It
-    waits in a flow of its own, so its client's small requests pass.
+    """Reserve memory before the current request reads about `size` bytes of stored data. A large
+    read waits until the memory is free, and holds it until the request ends. It waits in a separate
+    queue, so the client's small requests are not blocked.
 
-    Only the first reservation of a request counts. Raises `Overloaded`."""
+    Only the first reservation of a request counts. Raises `Overloaded`.
+    """
     if size < LARGE_WORK_BYTES or (request := _current()) is None or request.reservation:
         return
     admission, (client, lane) = request.admission, request.flow
@@ -279,13 +288,15 @@ async def reserve_memory(size: int) -> None:
 
 
 def hold_body(size: int) -> None:
-    """Correct the size of this request's body, once it is read and decompressed."""
+    """Set the memory charged for the current request's body, once its decompressed size is
+    known."""
     if (request := _current()) is not None:
         request.admission.queue.hold(request.ticket, size - request.body_bytes)
 
 
 async def wait_to_hold(size: int) -> None:
-    """`hold_body` for a response that has begun and cannot be refused: it waits for the memory."""
+    """Wait until the current request may hold `size` bytes of memory, and charge them. Use this
+    once a response has begun and it is too late to refuse the request."""
     hold_body(0)
     while size and (request := _current()):
         if request.admission.queue.may_grow(request.ticket, size):
@@ -294,8 +305,8 @@ async def wait_to_hold(size: int) -> None:
 
 
 def grow_body(size: int) -> None:
-    """`hold_body` for a size that was not announced. Raises `Overloaded` if it is large and the
-    node has no memory for it."""
+    """Charge the current request for a body whose size was not announced. Raises `Overloaded` if
+    the body is large and the node has no memory for it."""
     hold_body(size)
     if (request := _current()) is not None and request.admission.queue.is_too_much(request.ticket):
         request.admission.refused += 1
@@ -306,8 +317,9 @@ def grow_body(size: int) -> None:
 
 
 def next_caller() -> Caller | None:
-    """For whom this task makes its next call to another node; None for the node itself. Only the
-    first call of a request may be refused: after it, something may be written or sent."""
+    """Describe the current request's client for a call to another node; None outside a request.
+    Only a request's first call may be refused, because something may have been written or sent
+    after it."""
     if (request := _current()) is None:
         return None
     may_be_refused, request.may_be_refused = request.may_be_refused, False
@@ -315,8 +327,8 @@ def next_caller() -> Caller | None:
 
 
 async def gather_all(calls: Iterable[Awaitable[Result]]) -> list[Result]:
-    """The results of calls that run at once. Raises the first error after all have ended, so that
-    none goes on without an owner."""
+    """Run calls concurrently and return their results. The first error is raised only after all
+    have ended, so that no call is left running."""
     results = await asyncio.gather(*calls, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):
@@ -325,7 +337,8 @@ async def gather_all(calls: Iterable[Awaitable[Result]]) -> list[Result]:
 
 
 def room_bytes() -> int | None:
-    """How much data this task's request may add; None if there is no limit."""
+    """Return the bytes that the current request may add under its storage limit; None without a
+    limit."""
     return None if (request := _current()) is None else request.room_bytes
 
 

@@ -1,12 +1,12 @@
-"""Tells each write of a key with a storage limit how much room it has.
+"""Enforces the storage limits of API keys, by telling each write how many bytes it may add.
 
-The size of a prefix is spread over all shards. A node measures it, and then adds the writes that it
-admits. It does not see those of other nodes, so it measures again soon. The shard's leader compares
-the room with the command (`Replica.propose`): only it knows what a write adds, or that it is a
-retry.
+A key's contexts share an id prefix and are spread over all shards. A node measures their total
+size, and then adds the writes that it admits. It does not see other nodes' writes, so it measures
+again soon. The shard's leader makes the final check (`Replica.propose`), because only the leader
+knows how much a write adds and whether it is a retry.
 
-Invariant: a write whose body does not fit has been compared with a measurement that began after the
-write arrived. So a purge frees its room at once, on every node.
+Invariant: a body is refused only by a measurement that began after the write arrived. So a purge
+frees its space at once, on every node.
 """
 
 import asyncio
@@ -20,30 +20,31 @@ from context_node.admission.scheduler import Admitted
 from context_node.state.api.errors import StorageLimitExceeded
 
 MEASURED_FOR_S = 1.0
-"""Age at which a measurement is repeated."""
+"""How long a measurement of an API key's stored bytes stays valid."""
 UNMEASURED_SHARE = 0.01
-"""Share of the limit that a node admits between two measurements."""
+"""Share of a storage limit that may be written before the node measures the usage again."""
 WRITE_BYTES = 1024
-"""What a write counts without its body until the next measurement."""
+"""Estimated storage that a write takes in addition to its body."""
 RECOUNTS_MAX = 20
 RECOUNT_PAUSE_S = 0.1
-"""How often, and after how long, a write that fits only without those in progress asks again."""
+"""Number of times, and interval at which, a write is checked again if only the writes in progress
+keep it from fitting into the storage limit."""
 
 Reserve = Callable[[int], Awaitable[None]]
-"""Gives a request its room again, for a body of this size."""
+"""A function that replaces a request's storage reservation, given the real size of its body."""
 
 
 @dataclass(slots=True)
 class _Usage:
-    """What this node knows about the size of one prefix."""
+    """This node's estimate of the bytes stored in the contexts with one id prefix."""
 
     measured_bytes: int = 0
     measured_at_s: float = -math.inf
     """When the measurement began."""
     written_bytes: int = 0
-    """Of the writes that have ended since."""
+    """Estimated size of the writes that have ended since the last measurement."""
     writing_bytes: int = 0
-    """Of the writes in progress."""
+    """Bytes reserved by the writes in progress."""
     measuring: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def room_bytes(self, limit: int) -> int:
@@ -51,8 +52,8 @@ class _Usage:
 
 
 class StorageLimits:
-    """The storage limits of one node. `measure` returns the size of a prefix in the cluster, and
-    `clock` monotonic seconds."""
+    """Enforces API keys' storage limits on one node. `measure` returns the bytes that the cluster
+    stores under an id prefix, and `clock` returns monotonic seconds."""
 
     def __init__(
         self, measure: Callable[[str], Awaitable[int]], clock: Callable[[], float]
@@ -65,9 +66,13 @@ class StorageLimits:
     async def write(
         self, request: Admitted, prefix: str, limit: int, body_bytes: int
     ) -> AsyncIterator[Reserve]:
-        """Hold this around a write. `body_bytes` is the announced size of its body. If the body
-        comes later or is compressed, pass its real size to the yielded function: otherwise many
-        requests could wait with the same room. The block may raise `StorageLimitExceeded`."""
+        """Reserve storage for a write while the block runs. The block may raise
+        `StorageLimitExceeded`.
+
+        `body_bytes` is the announced size of the body. If the body comes later or is compressed,
+        pass its real size to the yielded function. Otherwise many requests could count on the same
+        free space.
+        """
         usage, reserved = self._usages[prefix], 0
 
         async def reserve(size: int) -> None:
@@ -81,6 +86,7 @@ class StorageLimits:
                 await asyncio.sleep(RECOUNT_PAUSE_S)
                 await self._measure_if_unsure(usage, prefix, limit, WRITE_BYTES + size)
             room = usage.room_bytes(limit)
+            # A write that does not fit still goes to the leader, because a retry adds nothing.
             request.room_bytes, reserved = (room, size) if size <= room else (0, 0)
             usage.writing_bytes += reserved
 
@@ -103,7 +109,8 @@ class StorageLimits:
                 usage.written_bytes += WRITE_BYTES + request.body_bytes
 
     def expire(self, prefix: str) -> None:
-        """Measure before the next write, because one has added more than its body."""
+        """Discard a prefix's measured size, because a write has stored more than the size of its
+        body."""
         if (usage := self._usages.get(prefix)) is not None:
             usage.measured_at_s = -math.inf
 
@@ -117,6 +124,7 @@ class StorageLimits:
             began_s, written_bytes = self._clock(), usage.written_bytes
             usage.measured_bytes = await self._measure(prefix)
             usage.measured_at_s = began_s
+            # Writes that ended during the measurement may be missing from it, so they still count.
             usage.written_bytes -= written_bytes
 
     def _is_known_to_fit(self, usage: _Usage, limit: int, size: int) -> bool:

@@ -26,19 +26,20 @@ from context_node.admission.scheduler import POLL_S, Admission, Admitted
 from context_node.base.config.settings import KIB
 
 FILE_BYTES = 384 * KIB
-"""What a stream holds of a file that it sends: one chunk, and a slice of it in several forms."""
+"""Memory that a stream needs to send a file: one chunk, and several encodings of a part of it."""
 
 
 @dataclass(slots=True, eq=False)
 class StreamBudget:
-    """What the `StreamMemory` of several streams share. `bytes_max` is that of `admission`."""
+    """The memory budget that streams share. `bytes_max` must equal the memory limit of
+    `admission`."""
 
     admission: Admission
     bytes_max: int
     kept_bytes: int = 0
-    """What the idle streams hold."""
+    """Memory held by idle streams."""
     senders: Counter[Flow] = field(default_factory=Counter)
-    """Number of streams that send a file. Has no zeros."""
+    """For each client that is receiving files, the number of its streams that are sending one."""
     queues: WeakValueDictionary[tuple[Flow, str], asyncio.Lock] = field(
         default_factory=WeakValueDictionary
     )
@@ -50,7 +51,7 @@ class StreamBudget:
 
 
 class StreamMemory:
-    """The memory of one stream of a client, until `close`. Sizes are in bytes."""
+    """Accounts for the memory of one client's stream until `close`. Sizes are in bytes."""
 
     def __init__(self, budget: StreamBudget, client: str) -> None:
         self._budget, admission = budget, budget.admission
@@ -60,7 +61,7 @@ class StreamMemory:
         self._held_bytes = self._kept_bytes = 0
 
     def hold(self, size: int) -> None:
-        """Count `size` instead of what the stream held before."""
+        """Set the memory that is charged to this stream to `size`."""
         budget, change = self._budget, size - self._held_bytes
         budget.kept_bytes -= self._kept_bytes
         self._held_bytes, self._kept_bytes = size, 0
@@ -69,8 +70,9 @@ class StreamMemory:
             budget.released.set()
 
     def keep(self, size: int) -> bool:
-        """`hold` for what an idle stream can do without. False: it must drop that, because idle
-        streams have an eighth of the budget, or requests wait for memory."""
+        """Ask to keep `size` bytes of optional data while the stream is idle. Returns False if the
+        stream must drop the data, because idle streams would exceed an eighth of the budget or
+        requests are waiting for memory."""
         budget = self._budget
         self.hold(0)
         if budget.kept_bytes + size > budget.bytes_max // 8:
@@ -83,27 +85,28 @@ class StreamMemory:
         return True
 
     async def reserve(self, size: int) -> None:
-        """Wait until the stream may hold `size` more, and count it."""
+        """Wait until `size` more bytes of memory are available, and charge them to this stream."""
         budget, flow = self._budget, self.flow
         needed = min(size, budget.bytes_max // 8)
         await self._wait("read", lambda: flow.held_bytes + 2 * needed <= budget.free_bytes)
         self.hold(self._held_bytes + size)
 
     async def turn(self) -> Admitted:
-        """Wait for a turn in the fair queue. In a `with` block of the result, `next_slice` shares
-        the time of one client among all its streams."""
+        """Wait until the stream may use the event loop. Use the result in a `with` block, in which
+        all of a client's streams share that client's time."""
         admitted = await self._budget.admission.admit(self._turns, is_new=False)
         admitted.may_be_refused = False
         return admitted
 
     @asynccontextmanager
     async def sending_file(self) -> AsyncIterator[None]:
-        """Wait until the stream may hold `FILE_BYTES` more, and count them in the block, which
-        has a `turn`."""
+        """Wait for the memory and the event loop time to send a file, and hold them during the
+        block."""
         budget, senders = self._budget, self._budget.senders
 
         def fits() -> bool:
-            # One stream always may: the memory could be that of streams that wait here.
+            # One stream may always send. Otherwise the streams that wait here could hold all the
+            # memory and deadlock.
             return not senders or 2 * (senders[self.flow] + 1) * FILE_BYTES <= budget.free_bytes
 
         await self._wait("file", fits)
@@ -122,8 +125,8 @@ class StreamMemory:
         self._budget.admission.leave(self._ticket)
 
     async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:
-        """Wait behind the client's other streams in this queue. The end of a request does not
-        set `released`, so the first stream also polls."""
+        """Wait until `fits` returns True, after the client's earlier streams in the named queue.
+        The first stream also polls, because a request that ends does not set `released`."""
         budget = self._budget
         self.flow.waiting_streams += 1
         try:

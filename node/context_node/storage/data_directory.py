@@ -1,9 +1,10 @@
 """The files of a data directory: `log.db`, the Raft log of all shards, and one state database for
-each replica, `state/SHARD-GENERATION.db`.
+each replica, `state/SHARD-GENERATION.db`. The generation is a random id that changes when a
+snapshot replaces the database.
 
-A database is durable under its name before the log names it (P6). Files that the log does not name
-are leftovers of a crash; the next start removes them. Only after a corrupt log was replaced they
-are in quarantine: they may be the last copy, and stay until their shards have replaced them.
+A database is durable before the log refers to it (P6). Files that the log does not refer to are
+leftovers of a crash, and the next start removes them. But after a corrupt log they may be the last
+copy, so they stay in quarantine until their replicas have been replaced.
 """
 
 import logging
@@ -31,7 +32,7 @@ from context_node.storage.unapplied_entries import check_unapplied_entries
 logger = logging.getLogger("contextstore.node")
 
 STATE_NAME = re.compile(r"(\d+)-(\w+)\.db")
-"""The name of a state database, with its shard and its generation."""
+"""Matches the file name of a state database, and captures its shard and its random id."""
 
 FIRST_INDEX = 1
 """Index and term at which a new group starts: its initial configuration counts as applied entry
@@ -39,7 +40,8 @@ FIRST_INDEX = 1
 
 
 class StateFile(NamedTuple):
-    """One generation of a shard's state database."""
+    """Identifies a state database by the shard and the random id (`generation`) in its file
+    name."""
 
     shard: int
     generation: str
@@ -57,8 +59,8 @@ class DataDirectory:
         disk: DiskAccess,
         state_cache_bytes: int,
     ) -> None:
-        """All files are on `disk`, which replaces that of `log` and `state`. The state databases
-        share a page cache of `state_cache_bytes`."""
+        """`disk` overrides the disk in the options `log` and `state`. `state_cache_bytes` of page
+        cache are divided among the state databases."""
         self.path = path
         self.log_path = os.path.join(path, "log.db")
         self.disk = disk
@@ -75,7 +77,8 @@ class DataDirectory:
         )
 
     def state_path(self, shard: int, generation: str) -> str:
-        """The path of one generation of a shard's state database."""
+        """Return the path of a shard's state database. `generation` is the random id in its
+        name."""
         return os.path.join(self._state_dir, f"{shard:05d}-{generation}.db")
 
     def create(self) -> None:
@@ -155,7 +158,8 @@ class DataDirectory:
             disk.remove(os.path.join(self._state_dir, name))
         disk.sync_directory(self._state_dir)
         self.end_quarantine()
-        # These first: without the log, they would say that it is corrupt.
+        # The identity and the commit mark go first. Without the log, they would make it look
+        # corrupt.
         for suffix in (IDENTITY_SUFFIX, MARK_SUFFIX, "-journal", "-wal", ""):
             if disk.exists(self.log_path + suffix):
                 disk.remove(self.log_path + suffix)
@@ -173,8 +177,9 @@ class DataDirectory:
         return read_identity(self.log_path, self.disk)
 
     def replace_log(self, member: MemberIdentity) -> None:
-        """Put a corrupt log in quarantine, and create one of the same member without replicas.
-        After an interruption the log is corrupt again. Raises `StorageError` and `OSError`."""
+        """Set a corrupt log aside, and create an empty log with the same node identity. If this is
+        interrupted, the next start finds the log corrupt again. Raises `StorageError` and
+        `OSError`."""
         disk = self.disk
         unlock = disk.lock(self.log_path)
         try:
@@ -198,14 +203,14 @@ class DataDirectory:
             log.commit()
 
     def state_files(self) -> list[StateFile]:
-        """Every state database."""
+        """List the state databases in the directory."""
         names = sorted(self.disk.names_in(self._state_dir))
         found = (STATE_NAME.fullmatch(name) for name in names)
         return [StateFile(int(name[1]), name[2]) for name in found if name]
 
     @property
     def has_corrupt_log(self) -> bool:
-        """Whether a log is in quarantine."""
+        """Whether a corrupt log has been set aside and not yet removed."""
         return self.disk.exists(self._corrupt_log_path)
 
     def end_quarantine(self) -> None:

@@ -47,22 +47,23 @@ LOW_SHARE = 0.15
 """Free share of a disk below which space is low."""
 
 LOW_BYTES_MAX = 16 << 30
-"""Free space that is never low. On a large disk a small share is enough for weeks."""
+"""With this much free space, a disk never counts as low. On a large disk, a small share lasts for
+weeks."""
 
 RESERVE_SHARE_MAX = 0.05
 """Maximum share of a disk that is reserved, so that small volumes can be used."""
 
 SMALL_RESERVE_BYTES = 16 << 20
-"""Reserve of a disk on which that share is too little for the WALs during a purge. It is at most a
-quarter of the disk."""
+"""The reserve on a small disk, where `RESERVE_SHARE_MAX` would not hold the WALs during a purge. It
+is capped at a quarter of the disk."""
 
 SPACE_AGAIN = 1.25
 """Multiple of the reserve that must be free before a full disk takes writes again. Otherwise it
 would be full again after a few of them."""
 
 BALLAST_BYTES, BALLAST_BELOW_BYTES = 16 << 20, 1 << 30
-"""Size of a file that holds space for purges, and the free space below which it is created. Other
-programs may take the reserve. CockroachDB has such a file too."""
+"""Size of the ballast file, and the free space below which it is created. Deleting it makes room
+for purges even if other programs have filled the disk. CockroachDB has such a file too."""
 
 MEAN_WEIGHT = 0.2
 """Weight of the newest COMMIT in the running mean. About ten COMMITs dominate it."""
@@ -76,7 +77,7 @@ class Space:
     """The space of a file system."""
 
     free_bytes: int
-    """What this user may still write."""
+    """Bytes that are available to this process's user."""
     size_bytes: int
 
 
@@ -202,13 +203,14 @@ class DiskAccess:
                 os.unlink(path)
 
     def hold_ballast(self, directory: str) -> None:
-        """Create the ballast, unless it exists or does not fit. Blocks."""
+        """Create the ballast file, which holds disk space for emergencies, unless it exists or does
+        not fit. Blocks."""
         if not self.exists(path := os.path.join(directory, "ballast")):
             with suppress(OSError):
                 self.write_at(path, 0, os.urandom(BALLAST_BYTES))  # Zeros might be compressed.
 
     def drop_ballast(self, directory: str) -> None:
-        """Free the space of the ballast, if there is one."""
+        """Delete the ballast file, if there is one, to free its disk space."""
         if self.exists(path := os.path.join(directory, "ballast")):
             with suppress(OSError):
                 self.remove(path)
@@ -365,26 +367,29 @@ def settle(future: "asyncio.Future[Any]", result: Any, error: BaseException | No
 
 
 class DiskSpace:
-    """`reserve_bytes`: free space below which the disk counts as full; 0: only when a write
-    fails."""
+    """Tracks whether the disk is low on space or full. It counts as full below `reserve_bytes` of
+    free space, or only when a write fails if that is 0."""
 
     def __init__(self, reserve_bytes: int) -> None:
         self.found: Space | None = None
         """The newest measurement; None if the file system reports none."""
         self.is_low = False
-        """Also true while the disk is full."""
+        """Whether disk space is low, which includes a full disk."""
         self.is_full = False
         self.room_bytes = math.inf
-        """What new data could take at that measurement; negative on a full disk. It leaves
-        `SPACE_AGAIN` times the reserve, because the log's WAL may not be in its file yet."""
+        """Bytes available for new data at the last measurement; negative on a full disk. It
+        excludes `SPACE_AGAIN` times the reserve, because the log's WAL may not be checkpointed
+        yet."""
         self.overdraft_bytes = 0.0
-        """What small writes may take beyond the room until the disk is measured as full."""
+        """Bytes that small writes may use beyond `room_bytes`, until the disk is measured as
+        full."""
         self.charged_bytes = 0
-        """Sum of the space that was expected for each write since the start."""
+        """Total estimated disk space of all writes since the node started."""
         self._reserve_bytes = reserve_bytes
 
     def take(self, found: Space | None, owed_bytes: int = 0) -> None:
-        """Take a new measurement. `owed_bytes`: space that earlier writes may still take."""
+        """Record a measurement of free space. `owed_bytes` is the space that accepted writes will
+        still need."""
         self.found, self.room_bytes = found, math.inf
         if found is None:
             self.is_low = self.is_full = False
@@ -410,11 +415,11 @@ class DiskWatch:
         self._slow_until = -1.0
 
     def begin(self, now: float) -> None:
-        """A COMMIT has begun."""
+        """Start timing a commit."""
         self._began = now
 
     def end(self, now: float) -> None:
-        """The COMMIT has ended."""
+        """Stop timing a commit, and update the running mean."""
         if self._began is None:
             return
         self.mean_s += MEAN_WEIGHT * (now - self._began - self.mean_s)

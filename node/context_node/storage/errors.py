@@ -11,7 +11,8 @@ CORRUPT = (
     " single node see /runbook#data-is-corrupt."
 )
 _UNREADABLE = (apsw.SQLITE_IOERR_DATA, apsw.SQLITE_IOERR_SHORT_READ, apsw.SQLITE_IOERR_CORRUPTFS)
-"""A page fails its checksum, is beyond the end of the file, or is on a bad sector."""
+"""SQLite's error codes for a page that fails its checksum, is beyond the end of the file, or is on
+a bad sector."""
 
 
 class StorageError(Exception):
@@ -22,7 +23,8 @@ class StorageError(Exception):
 
 
 class _OperationFailed(StorageError):
-    """Has the constructor, because `StorageCorrupt` needs a base without one."""
+    """Base class of errors that name a failed operation. It is separate from `StorageError`,
+    because `StorageCorrupt` needs a base without a constructor."""
 
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
         super().__init__(f"{operation} failed on {path}: {cause}")

@@ -47,7 +47,8 @@ MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # `Sharing.withheld_seq`
     Migration(),  # The fields that records have gained since 0.2, such as `began_at_ms`.
 )
-"""The oldest first. A released one never changes."""
+"""The oldest first. Each migration raises the data format by one, and never changes once
+released."""
 
 FIRST_FORMAT: Final = 2
 """The format of release 0.1. Development versions wrote format 1, in shapes that differed."""
@@ -73,11 +74,12 @@ def note_format(database: apsw.Connection, scripts: Sequence[Scripts]) -> None:
 def migrate(
     database: apsw.Connection, path: str, meta: Mapping[str, Any], scripts: Sequence[Scripts]
 ) -> None:
-    """Give a database `DATA_FORMAT`, within the caller's transaction. `meta` has the rows of its
-    table of that name. Raises `OtherVersion` before any change, and `apsw.Error`."""
+    """Migrate a database up or down to `DATA_FORMAT`, within the caller's transaction. `meta` holds
+    the rows of its `meta` table. Raises `OtherVersion` before any change, and `apsw.Error`."""
     found: int = meta["format"]
     if found == DATA_FORMAT:
         return
+    # A newer database brings the scripts that undo its migrations. For an older one, this is empty.
     steps = [meta.get(f"down/{number}") for number in range(found, DATA_FORMAT, -1)]
     if found < FIRST_FORMAT or None in steps:
         raise other_version(path, meta, "data format", found, DATA_FORMAT)
@@ -102,7 +104,8 @@ def migrate(
 def other_version(
     path: str, meta: Mapping[str, Any], what: str, found: int, own: int
 ) -> OtherVersion:
-    """The error for a database whose number `what` is `found`, where this release has `own`."""
+    """Build the error for a database from an incompatible release. `what` names the number that
+    differs, such as "data format". The database has `found`, and this release has `own`."""
     remedy = (
         "Start that release or a later one, or restore an earlier backup into a new directory"
         if found > own
@@ -112,6 +115,7 @@ def other_version(
 
 
 def both_versions(release: str | None, what: str, found: int, own: int) -> str:
-    """Part of a sentence that names the writer of some data and this release."""
+    """Return the part of an error message that says which release wrote the data and which is
+    running."""
     writer = f"release {release}" if release else "a development version before 0.1"
     return f"was written by {writer} ({what} {found}), and this is {__version__} ({what} {own})"

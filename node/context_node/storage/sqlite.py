@@ -34,14 +34,15 @@ from context_node.storage.disk import REAL_DISK, DiskAccess, with_checksum, with
 from context_node.storage.errors import StorageCorrupt, StorageError, storage_error
 
 SQLITE_VERSION_MIN: Final = (3, 55, 0)
-"""Earlier releases leave fragments of deleted rows in spite of `secure_delete`. Those before 3.51.3
-also have the WAL-reset bug (https://sqlite.org/wal.html)."""
+"""The oldest safe SQLite. Earlier releases leave fragments of deleted rows in spite of
+`secure_delete`. Those before 3.51.3 also have the WAL-reset bug (https://sqlite.org/wal.html)."""
 
 CHECKSUM_BYTES: Final = 4
-"""Reserved at the end of each page."""
+"""Bytes reserved for the checksum at the end of each database page."""
 
 PAGE_BYTES: Final = 4096
-"""Page size of every database. It equals that of the memory and of almost all file systems."""
+"""Page size of every database. It matches the page size of memory and of almost all file
+systems."""
 
 WAL_FRAME_BYTES: Final = PAGE_BYTES + 24
 """Size of one changed page in the WAL (https://sqlite.org/fileformat2.html, section 4.1)."""
@@ -77,11 +78,13 @@ class DatabaseOptions:
 
 
 class CommitMark:
-    """The mark of one database, which must have the table `meta`. All methods raise `OSError` and
+    """A small file next to a database that counts its durable commits, so that lost commits are
+    detected. The database must have the table `meta`. All methods raise `OSError` and
     `apsw.Error`."""
 
     def __init__(self, database: str, disk: DiskAccess) -> None:
-        """Read the mark, before SQLite opens the database. Raises as `check_file`."""
+        """Read the commit count. Do this before SQLite opens the database. Raises `StorageCorrupt`
+        if the database is gone."""
         self._database, self._path, self._disk = database, database + MARK_SUFFIX, disk
         stored = disk.read_at(self._path, 0, _RECORD_BYTES) if disk.exists(self._path) else b""
         record = without_checksum(stored)
@@ -114,19 +117,20 @@ class CommitMark:
 
     @staticmethod
     def count(connection: apsw.Connection) -> None:
-        """Count the open transaction as a commit."""
+        """Increment the database's own commit counter, within the open transaction."""
         connection.execute(
             "INSERT INTO meta VALUES('commits', 1) ON CONFLICT DO UPDATE SET value=value+1"
         )
 
     def advance(self) -> None:
-        """Record that one more commit is durable. This survives the end of the process at once, and
-        a power cut after `sync`."""
+        """Record that one more commit is durable. The new count survives a crash of the process at
+        once, but a power cut only after `sync`."""
         self._commits += 1
         self._write()
 
     def sync(self) -> None:
-        """Make the mark durable. Another thread may call `advance` in the meantime."""
+        """Fsync the commit count. Another thread may call `advance` in the meantime."""
+        # Set before the sync, so that a concurrent `advance` leaves the flag cleared.
         self.is_synced = True
         try:
             self._disk.sync_file(self._path)
@@ -146,6 +150,7 @@ class CommitMark:
                 if not self._disk.exists(self._database + "-wal"):
                     raise StorageCorrupt(self._database, "checkpoint", "the WAL is gone")
                 self._commits = _read_commits(connection)
+                # Sync the WAL first, because the mark must never claim more than is durable.
                 self._disk.sync_file(self._database + "-wal")
                 self._set_needs_wal(True)
                 frames, copied = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
@@ -321,5 +326,5 @@ def _read_commits(connection: apsw.Connection) -> int:
 
 
 def _frames(connection: apsw.Connection) -> tuple[int, int]:
-    """The number of frames in the WAL, and of those that the database has too."""
+    """Return the number of frames in the WAL, and how many of them are already checkpointed."""
     return connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)

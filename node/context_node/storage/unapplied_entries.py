@@ -33,8 +33,9 @@ def check_unapplied_entries(
     log: apsw.Connection,
     meta: Mapping[str, Any],
 ) -> None:
-    """Raise `OtherVersion` if the log at `path` has such an entry, and `StorageCorrupt` if it is
-    damaged. `meta` has the rows of the log's table of that name."""
+    """Raise `OtherVersion` if the log has an unapplied entry that only an earlier release can
+    apply, and `StorageCorrupt` if it is damaged. `meta` holds the rows of the log's `meta`
+    table."""
     for shard, found in read_log(log, path, RAFT_RECORDS).shards.items():
         outdated = [
             index
@@ -60,8 +61,9 @@ def _has_outdated_rules(data: bytes) -> bool:
 
 
 def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
-    """Whether a state database lacks this entry. False for a missing or damaged database, which
-    the start goes on to report or repair. `StateStore` would migrate the file."""
+    """Whether a state database has not applied entry `index`. Returns False for a missing or
+    damaged database, which startup handles later. It avoids `StateStore`, which would migrate the
+    file."""
     if not disk.size(state_path):
         return False
     state = None

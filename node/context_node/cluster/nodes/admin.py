@@ -43,9 +43,12 @@ COMPARE_TIMEOUT_S = 20.0
 
 @dataclass(eq=False)
 class ClusterAdmin:
-    """The admin API of a node in a cluster. `epoch` is the caller's: a step with an older epoch
-    than the newest seen is refused. 0 is not compared.
-    `shards` is the number of shards of contexts. `absence`: see `cluster_view`."""
+    """The cluster's admin API, as served by one node.
+
+    `epoch` arguments are fencing tokens: a change with an older epoch than the newest seen is
+    refused, and 0 skips the check. `shards` is the number of context shards. `absence` explains why
+    a node does not respond.
+    """
 
     members: Members
     connections: MemberConnections
@@ -91,8 +94,8 @@ class ClusterAdmin:
         )
 
     async def _status(self, number: int) -> NodeStatus | None:
-        """The status of a node. One that this node does not reach is asked through another, so that
-        every node gives the same view."""
+        """Fetch a node's status; None if it does not respond. An unreachable node is asked through
+        other nodes, so that every node gives the same view."""
         with suppress(ApiError):
             return await self.endpoint.call(number, rpc.describe, timeout_s=LOOK_TIMEOUT_S)
         for way in self.reports.ways_to(number):
@@ -158,8 +161,8 @@ class ClusterAdmin:
         await self._change(SetReplication(0, epoch, factor))
 
     async def raise_level(self, level: int, epoch: int = 0) -> None:
-        """Allow commands up to this revision. Refused while a member does not understand them.
-        Cannot be undone."""
+        """Raise the cluster's feature level, which enables newer commands. It is refused while any
+        member is too old for them, and cannot be undone."""
         await self._change(RaiseLevel(0, epoch, level))
 
     async def policies(self) -> list[NodePolicies]:
@@ -190,6 +193,8 @@ class ClusterAdmin:
                     for one in members
                 )
             )
+            # An empty digest means that the replica was busy or had moved on. Then all must hash
+            # again, at a new entry.
             if all(one is None or one.digest for one in found) or loop.time() > until:
                 break
         taken = [one for one in found if one is not None and one.digest]
@@ -211,7 +216,8 @@ class ClusterAdmin:
         )
 
     async def _digest(self, node: int, shard: int, mark: str, until: float) -> StateDigest | None:
-        """The digest of a node's replica; None if there is none by `until`."""
+        """Poll a node for its replica's state hash for the comparison `mark`; None if there is none
+        by `until`."""
         loop = asyncio.get_running_loop()
         while loop.time() < until:
             try:
@@ -241,11 +247,12 @@ class ClusterAdmin:
         return found[0]
 
     async def _advance(self, epoch: int) -> None:
-        """Record the epoch in the system group, so that steps with an older one are refused.
+        """Record the administrator's fencing token, so that changes with an older one are refused.
 
-        The groups of the shards know no epoch, so this is a separate command before the step. A
-        step that an older administrator began a moment earlier still takes effect; it is safe, only
-        not wanted."""
+        Only the system group stores it, so this is a separate command before the change. A change
+        that a replaced administrator began a moment earlier still takes effect, which is unwanted
+        but safe.
+        """
         if epoch:
             await self._change(AdvanceEpoch(0, epoch))
 

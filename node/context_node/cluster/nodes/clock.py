@@ -1,7 +1,8 @@
-"""The time of the cluster: what a node puts into its commands, and what may delete data.
+"""The cluster's time, which nodes use to timestamp commands and to expire data.
 
-A shard's time never goes back by itself, and expiry cannot be undone. So neither may depend on one
-machine. Each report has its sender's clock, and a node follows the middle one of all that it knows.
+A shard's time never goes back by itself, and expiry cannot be undone, so neither may depend on one
+machine's clock. Nodes report their clocks to each other, and a node that is far from the median
+uses the median.
 
 Invariant: while a majority of the clocks is right, no node uses a time that is more than `SKEW_MS`
 ahead.
@@ -13,39 +14,43 @@ from dataclasses import dataclass
 from context_node.state.shard.clock_resets import SKEW_MS
 
 HEARD_S = 60.0
-"""Time for which the clock in a report counts."""
+"""How long another node's reported clock stays valid."""
 
 
 @dataclass(eq=False)
 class ClusterClock:
-    """All times are Unix milliseconds. Without other members, they are those of `own_ms`."""
+    """A wall clock that is checked against the other nodes' clocks. Times are Unix milliseconds. A
+    node without a cluster uses its own clock."""
 
     own_ms: Callable[[], int]
     """Returns the time of this machine."""
     monotonic_s: Callable[[], float]
     logged_ms: Callable[[], int]
-    """Returns the newest time that a replica on this node has applied."""
+    """Returns the newest timestamp in the commands that this node has applied."""
     count_members: Callable[[], int]
 
     def __post_init__(self) -> None:
         self._heard: dict[int, tuple[int, float]] = {}
-        """By node: the clock in its newest report, and when that arrived."""
+        """Each node's last reported clock, and the monotonic time at which the report arrived."""
         self._alone: tuple[int, float] | None = None
-        """The last trusted time and its moment, while no other node is heard."""
+        """While no other node reports, the last trusted wall time and the monotonic time when it
+        was taken."""
 
     def hear(self, node: int, clock_ms: int) -> None:
-        """A report of another node has arrived."""
+        """Record the clock that another node has reported."""
         self._heard[node] = clock_ms, self.monotonic_s()
         self._alone = None
 
     def now_ms(self) -> int:
-        """The time for a command: that of this machine, unless it is outvoted."""
+        """Return the timestamp for a new command: this machine's time, unless most clocks
+        disagree."""
         own_ms = self.own_ms()
         if others := self._others():
             return own_ms - _skew_ms(own_ms, others, self.logged_ms)
         if self.count_members() <= 1:
             return own_ms
-        # Nobody can confirm this clock. A time that is too early heals by itself.
+        # No other node can confirm this clock, so prefer the earlier time. A time that is too early
+        # corrects itself, but a shard's time does not go back.
         now_s = self.monotonic_s()
         if self._alone is None:
             heard = [clock_ms for clock_ms, _ in self._heard.values()]
@@ -56,15 +61,15 @@ class ClusterClock:
         return own_ms if abs(own_ms - trusted_ms) <= SKEW_MS else min(own_ms, trusted_ms)
 
     def passed_ms(self) -> int:
-        """The latest time that the clocks of a majority of the members have reached; 0 while fewer
-        are known. Only this time may delete data."""
+        """Return the latest time that a majority of the members' clocks have reached; 0 if too few
+        are known. Data may be expired only by this time."""
         clocks = sorted([self.own_ms(), *self._others()], reverse=True)
         majority = self.count_members() // 2 + 1
         return clocks[majority - 1] if len(clocks) >= majority else 0
 
     def skew_ms(self) -> int:
-        """How far this machine's clock is ahead of the others; negative if it is behind. 0 up to
-        `SKEW_MS`, and while no other is known."""
+        """Return how far this machine's clock is ahead of the others, or negative if behind. It is
+        0 within the tolerance `SKEW_MS`, and while no other clock is known."""
         others = self._others()
         return _skew_ms(self.own_ms(), others, self.logged_ms) if others else 0
 

@@ -1,7 +1,7 @@
-"""The connections of this node to the other members of its cluster.
+"""This node's connections to the other members of its cluster.
 
-Only one-way messages of members are delivered (P11). `heartbeat`, `reports` and `endpoint` give
-them and the requests their meaning.
+One-way messages are delivered only if their sender is a member (P11). The handlers of messages and
+requests are in `heartbeat`, `reports` and `endpoint`.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.cluster.transport.mesh import Absence, RequestHandler, Transport
 
 ASK_ONCE_S = 1.0
-"""See `MemberConnections.ask_once`."""
+"""Timeout of a one-off request on a temporary connection (`MemberConnections.ask_once`)."""
 
 MessageHandler = Callable[[PeerIdentity, bytes], None]
 
@@ -57,7 +57,7 @@ class MemberConnections:
         self._message_handlers[kind] = handler
 
     def on_request(self, handler: RequestHandler) -> None:
-        """Respond to each request with the result of `handler`. The sender may be no member."""
+        """Set the handler for requests from other nodes, including nodes that are not members."""
         self._handle_request = handler
 
     def on_change(self, listener: Callable[[int, bool], None]) -> None:
@@ -65,8 +65,8 @@ class MemberConnections:
         self._listeners.append(listener)
 
     async def start(self, store: str) -> None:
-        """Listen for other nodes as the data directory `store`. Raises RuntimeError if the address
-        cannot be used. May be called again after `stop`."""
+        """Listen for other nodes. `store` is the UUID of this node's data directory. Raises
+        RuntimeError if the address cannot be used. May be called again after `stop`."""
         transport = self._new_transport(store)
         host, port = self.options.peer_host, self.options.peer_port
         bound = listen_host(host, port, dual_stack=self.options.dual_stack)
@@ -95,8 +95,9 @@ class MemberConnections:
         )
 
     async def ask_once(self, store: str, peers: Iterable[str], request: bytes) -> list[bytes]:
-        """Send a request to each of these addresses, as the data directory `store`, and return the
-        responses that come within `ASK_ONCE_S`. Works before `start` and after `stop`."""
+        """Send a request to each address on a temporary connection, and return the responses that
+        come within `ASK_ONCE_S`. `store` is the UUID of this node's data directory. Works before
+        `start` and after `stop`."""
         transport = self._new_transport(store)
 
         async def ask(peer: str) -> bytes | None:
@@ -151,13 +152,13 @@ class MemberConnections:
                     self.transport.forget(number)
 
     def hear_address(self, store: str, peer: str) -> None:
-        """Take the peer address that a member announced."""
+        """Record the address that a member has announced, and reconnect if it has changed."""
         # The members ignore this node until it belongs to the cluster.
         if self._members.hear_address(store, peer) and self._members.number:
             self.connect_all()
 
     def send(self, node: int, kind: bytes, body: bytes = b"", *, bulk: bool = False) -> bool:
-        """Send a one-way message. Returns False if it is dropped. `bulk` yields to all others."""
+        """Send a one-way message, with low priority if `bulk`. Returns False if it is dropped."""
         return self._transport is not None and self._transport.send(node, kind + body, bulk=bulk)
 
     def is_connected(self, node: int) -> bool:
@@ -165,7 +166,7 @@ class MemberConnections:
         return self._transport is not None and self._transport.is_connected(node)
 
     def absence(self, node: int) -> Absence:
-        """See `Transport.absence`."""
+        """Return why the connection to a node last failed."""
         return Absence() if self._transport is None else self._transport.absence(node)
 
     def _on_message(self, peer: PeerIdentity, payload: bytes) -> None:

@@ -29,8 +29,8 @@ KEPT = 4
 
 
 def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
-    """Stop a replica if the majority of its shard agrees on another state. If there is no majority
-    for any state, it is only reported. Returns False if too few replicas took part."""
+    """Stop a replica whose state hash differs from the majority's. Without a majority for any hash,
+    a difference is only reported. Returns whether the comparison was conclusive."""
     node = host_node(replica.group.replica_id)
     digests = {one.node: one.digest for one in comparison.replicas if one.digest}
     if node not in digests:
@@ -66,7 +66,7 @@ class ConsistencyChecks:
 
     def __post_init__(self) -> None:
         self._taken: dict[int, dict[str, StateDigest | None]] = {}
-        """By shard and mark; None while the digest is being computed."""
+        """State hashes by shard and comparison id; None while a hash is being computed."""
         self.endpoint.serve(rpc.compare, self._compare)
         self.endpoint.serve(rpc.digest, self._digest)
 
@@ -78,6 +78,8 @@ class ConsistencyChecks:
         taken[mark] = None
         while len(taken) > KEPT:
             del taken[next(iter(taken))]
+        # A worker is using the database, so the state at this index cannot be flushed. The empty
+        # digest makes the caller compare again.
         if replica.flusher.lock.locked():
             taken[mark] = StateDigest(replica.applied_index, b"")
             return

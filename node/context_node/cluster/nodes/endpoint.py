@@ -1,4 +1,4 @@
-"""Makes the calls of `rpc` to other nodes, and handles theirs.
+"""Makes remote procedure calls to other nodes, and handles their calls. `rpc` declares them.
 
 A call is forwarded at most once, and a write whose response was lost is never sent again (P13).
 """
@@ -33,19 +33,20 @@ Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
 LEADER_WAIT_S_MIN = 3.0
-"""Minimum of `leader_wait_s`, unless the request timeout is too short for it."""
+"""Minimum time that a request waits for a leader, unless its timeout is too short for that."""
 
 
 def leader_wait_s(options: ClusterOptions, timeout_s: float) -> float:
     """Maximum time that a request waits for a leader: two elections, since the first may split the
     votes. At most half of the request timeout: after a timeout the client cannot know whether a
     write was begun."""
+    # Raft randomizes its election timeout up to twice the configured length.
     election_s = 2 * options.raft_tick_s * options.election_ticks
     return min(max(LEADER_WAIT_S_MIN, 2 * election_s), timeout_s / 2)
 
 
 class Endpoint:
-    """This node's end of all calls: client and server."""
+    """This node's client and server for remote procedure calls."""
 
     def __init__(
         self,
@@ -60,9 +61,9 @@ class Endpoint:
         self._connections = connections
         self._reports = reports
         self._calls: dict[str, RemoteCall[*tuple[Any, ...], Any]] = {}
-        """By their names on the wire."""
+        """The calls that this node serves, by their names on the wire."""
         self._handlers: dict[object, Callable[..., Awaitable[Any]]] = {}
-        """By call."""
+        """The handler of each call that this node serves."""
         self._asked = 0
         self.timeout_s = timeout_s
         """Default maximum time for a call."""
@@ -120,9 +121,8 @@ class Endpoint:
     async def call_leader(
         self, shard: int, call: RemoteCall[*Arguments, Result], *arguments: *Arguments
     ) -> Result:
-        """Call the node that leads a shard, which may be this one. Waits up to
-        `leader_wait_s` for an election. Raises as `call`, and `Unavailable` without
-        a leader."""
+        """Call the node that leads a shard, which may be this one. Raises the errors of `call`, and
+        `Unavailable` if there is no leader within `leader_wait_s`."""
         held = self._shards.held(shard)
         if (
             held is not None
@@ -148,7 +148,7 @@ class Endpoint:
             await asyncio.sleep(0.005 if named else 0.05)
 
     def reaches(self, node: int) -> bool:
-        """Whether that is this node, or one to which it has a connection."""
+        """Whether `node` is this node or is connected to it."""
         return node == self._members.number or self._connections.is_connected(node)
 
     async def _ask_leader(self, shard: int) -> int:
@@ -172,7 +172,7 @@ class Endpoint:
         call: RemoteCall[*Arguments, Result],
         handler: Callable[[*Arguments], Awaitable[Result]],
     ) -> None:
-        """Respond to a call with the result of `handler`, which replaces an earlier one."""
+        """Register the handler of a call, replacing any earlier handler."""
         self._calls[call.name] = call
         self._handlers[call] = handler
 

@@ -31,10 +31,10 @@ from context_node.raft import MessageKind, peek_message
 logger = logging.getLogger("contextstore.cluster")
 
 REPEAT_ROUNDS = 4
-"""Rounds after which an unchanged report is sent again."""
+"""An unchanged status report is sent again after this many reporting intervals."""
 
 BULK_BYTES = 16 * 1024
-"""Size from which an append message yields to all other messages."""
+"""Size from which a Raft append message is sent with low priority."""
 
 _raft_messages = msgspec.msgpack.Decoder(list[ShardMessage])
 _quiesced = msgspec.msgpack.Decoder(tuple[QuiesceNotice, ...])
@@ -43,7 +43,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class RaftMessages:
-    """Sends the messages of this node's engine, and passes it those of other nodes."""
+    """Carries Raft messages between this node's engine and other nodes."""
 
     def __init__(self, store: ReplicaStore, connections: MemberConnections) -> None:
         self._store = store
@@ -56,8 +56,8 @@ class RaftMessages:
         connections.on_change(self._on_connection)
 
     def send(self, node: int, messages: list[ShardMessage]) -> None:
-        """Send Raft messages to a node. Large append messages yield to the others, so that they do
-        not delay heartbeats."""
+        """Send Raft messages to a node. Large append messages get low priority, so that they do not
+        delay heartbeats."""
         small: list[ShardMessage] = []
         large: list[ShardMessage] = []
         for each in messages:
@@ -103,8 +103,8 @@ class RaftMessages:
 
 @dataclass(eq=False)
 class Heartbeat:
-    """Both loops. The node runs each as a task.
-    `conditions` returns those of this node."""
+    """The node's two periodic tasks: Raft ticks, and status reports to other nodes. `conditions`
+    returns this node's current problems."""
 
     store: ReplicaStore
     members: Members
@@ -163,6 +163,8 @@ class Heartbeat:
             self.members.check_level()
             self.watch.note_links()
             self.reports.send(self._led(), self.conditions(), is_due=is_due)
+            # Without a replica of the system group, this node learns of changed members only by
+            # asking.
             asks = is_due and not self.members.holds_system()
             if asks or self.members.unknown:
                 await self.membership.ask_nodes()
@@ -193,7 +195,7 @@ class Pauses:
         self.count = 0
 
     def note(self, late_s: float) -> None:
-        """A tick came `late_s` seconds after it was due."""
+        """Count and log a stall if a tick that came `late_s` seconds late indicates one."""
         if 2 * late_s <= self._election_s:
             return
         self.count += 1

@@ -25,7 +25,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def address(text: str) -> tuple[str, int]:
-    """`host:port` (IPv6 in brackets) as its parts. Raises ValueError."""
+    """Split `host:port` into host and port. An IPv6 host is in brackets. Raises ValueError."""
     host, colon, port = text.rpartition(":")
     if not colon or not host or not port.isdigit():
         raise ValueError(f"{text!r} is not HOST:PORT")
@@ -38,7 +38,7 @@ def recorded_nodes(nodes: bytes) -> tuple[NodeRecord, ...]:
 
 
 class Members:
-    """The members and the feature level. Call `begin` first."""
+    """This node's view of the cluster's members and feature level. Call `begin` first."""
 
     def __init__(self, store: ReplicaStore, name: str, revision: int) -> None:
         """`name` is this node's name, `revision` the newest revision of commands that it
@@ -50,16 +50,16 @@ class Members:
         self.cluster_id = ""
         """Empty while this node belongs to no cluster."""
         self.unknown = 0
-        """The last number that a peer claimed and that this node does not know yet, or 0. This node
-        asks other members for it."""
+        """The number of the last peer that was missing from this node's member list, or 0. It makes
+        this node fetch a newer list."""
         self._store = store
         self._reported: tuple[NodeRecord, ...] = ()
         """The members as another node reported them."""
         self._reported_level = 1
         """The highest feature level that another node reported."""
         self._moved: dict[int, tuple[str, str]] = {}
-        """By member: the peer address that it announced, and the address in the log at that
-        time."""
+        """For each member that announced a new address: that address, and the one that was
+        registered at the time."""
 
     def begin(self, number: int, cluster_id: str, nodes: bytes) -> None:
         """Start from the data on disk. `nodes` is the member list that `keep` wrote."""
@@ -74,11 +74,11 @@ class Members:
     # --- what other nodes report --------------------------------------------------------------
 
     def hear_members(self, nodes: tuple[NodeRecord, ...]) -> None:
-        """Take the member list that another node reported."""
+        """Record the member list that another node reported."""
         self._reported = nodes
 
     def hear_level(self, level: int) -> None:
-        """Take the feature level that another node reported."""
+        """Record the feature level that another node reported."""
         self._reported_level = max(self._reported_level, level)
 
     def hear_address(self, store: str, peer: str) -> bool:
@@ -159,9 +159,8 @@ class Members:
         return known.name if known is not None else f"node {number}"
 
     def has(self, peer: PeerIdentity) -> bool:
-        """Whether a peer is a member: its number is known, belongs to its store and was not
-        removed. The store is compared because a removed node may still have the secret and could
-        claim another number."""
+        """Whether a peer is a current member. Its data directory's UUID must match too, because a
+        removed node may still have the secret and could claim another node's number."""
         known = self._record(peer.node)
         return (
             known is not None
@@ -171,14 +170,14 @@ class Members:
         )
 
     def knows(self, number: int) -> bool:
-        """Whether this node knows the number, also of a removed member."""
+        """Whether this number belongs to a known member, current or removed."""
         return self._record(number) is not None
 
     def _is_from_here(self, peer: PeerIdentity) -> bool:
         return peer.node != 0 and peer.cluster_id == self.cluster_id
 
     def _record(self, number: int) -> NodeRecord | None:
-        """The record of a number, also of a removed member."""
+        """Return the current or removed member with this number; None if it is unknown."""
         system = self.system_state()
         if system is not None and number in system.nodes:
             return system.nodes[number]
@@ -187,7 +186,7 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """The feature level. It may be lower than the cluster's, which is safe."""
+        """Return the cluster's feature level as this node knows it. It may lag, which is safe."""
         system = self.system_state()
         return max(self._reported_level, system.level if system is not None else 1)
 
@@ -200,8 +199,9 @@ class Members:
             )
 
     def keep(self) -> bool:
-        """Write the members and the feature level to the log, for a start without a replica of the
-        system group. Returns whether the members have changed."""
+        """Save the member list and the feature level in the log database, so that the node knows
+        them after a restart even without a replica of the system group. Returns whether the members
+        have changed."""
         if (system := self.system_state()) is not None and system.members:
             newer = (node for node in self._reported if node.number not in system.nodes)
             self._reported = (*system.nodes.values(), *newer)
@@ -223,11 +223,12 @@ class MappedNode(msgspec.Struct, frozen=True):
 
     name: str
     id: str
-    """The header `X-Context-Node-Id` of its responses. No node of another cluster has it."""
+    """The value of the node's `X-Context-Node-Id` response header, which is unique across
+    clusters."""
     url: str
-    """Its setting `client_url`."""
+    """The URL of the node's HTTP API, from its setting `client_url`."""
     shards: tuple[int, ...]
-    """The shards that it leads."""
+    """The shards that the node leads."""
 
 
 class ShardMap(msgspec.Struct, frozen=True):
@@ -241,5 +242,6 @@ class ShardMap(msgspec.Struct, frozen=True):
 
 @lru_cache(maxsize=1024)
 def public_id(store: str) -> str:
-    """A node's id for clients. It is a hash, because peers identify themselves by their store."""
+    """Derive the node id that clients see from a data directory's UUID. It is a hash, because nodes
+    identify themselves to each other by the UUID."""
     return blake2b(store.encode(), digest_size=8).hexdigest()

@@ -1,9 +1,8 @@
 """Joins this node to a cluster and registers it there, and handles the calls that change members.
 
-A node starts a cluster instead when an administrator asks for it. A data directory belongs to the
-same cluster for its whole life, and its store keeps its number. A node exits if it does not
-understand the cluster's feature level, if its data belongs to another cluster, or if the cluster
-has removed its store.
+A node starts a new cluster instead when an administrator asks for it. A data directory (a *store*)
+keeps its cluster and its node number for life. A node exits if it is too old for the cluster's
+feature level, if its data belongs to another cluster, or if the cluster has removed it.
 """
 
 import asyncio
@@ -41,7 +40,7 @@ logger = logging.getLogger("contextstore.cluster")
 
 
 class StoreRemoved(RuntimeError):
-    """The cluster has removed this node's store, which can never be a member again."""
+    """The cluster has removed this node, and its data directory can never rejoin."""
 
 
 class StoreCopied(StorageFailed):
@@ -126,8 +125,8 @@ class Membership:
         )
 
     async def check_membership(self) -> None:
-        """Ask other nodes whether this store is still a member; members ignore the messages of a
-        removed one. Raises `StoreRemoved`."""
+        """Ask other nodes whether this node is still a member, and raise `StoreRemoved` if not. It
+        would not find out otherwise, because members ignore a removed node's messages."""
         for peer in self._peers_to_ask():
             if await self._ask_through(peer) is not None:
                 return
@@ -174,7 +173,8 @@ class Membership:
             return
 
     def _me(self) -> tuple[RegisterNode, str]:
-        """The arguments of `rpc.join`."""
+        """Return this node's registration and its data's cluster id, the arguments of
+        `rpc.join`."""
         log, options = self.store.log, self.connections.options
         belongs_to = (
             log.notes.identity.cluster_id
@@ -194,9 +194,9 @@ class Membership:
         return me, belongs_to
 
     async def ask_nodes(self) -> None:
-        """Ask a member for the member list, and the next one until the list has the `unknown`
-        number. If none has it, ask a node of `ClusterOptions.join`: all members that this node
-        knows may have been replaced while it was down."""
+        """Refresh the member list by asking members in turn, until the list includes the unknown
+        peer, if there is one. Falls back to a `--join` address, because all known members may have
+        been replaced while this node was down."""
         unknown, self.members.unknown = self.members.unknown, 0
         for member in self.members.others():
             if self.connections.transport.is_connected(member.number):
@@ -239,6 +239,8 @@ class Membership:
                 cluster_id=cluster_id,
             )
         self._check_name(member)
+        # This comes before the proposal, because the system group may need this very node at its
+        # new address for a quorum.
         self.connections.hear_address(member.store, member.peer)
         system = self.store.shards.held(SYSTEM_SHARD)
         if system is None or not system.leads:
@@ -293,7 +295,8 @@ class ClusterBootstrap:
 
     def __post_init__(self) -> None:
         self._begins: asyncio.Future[str] | None = None
-        """Set while the node waits for a cluster; gets the id of the cluster to start instead."""
+        """Exists while the node waits to join a cluster. Setting its result to a cluster id makes
+        the node start that cluster instead."""
 
     @property
     def is_waiting(self) -> bool:
@@ -301,8 +304,8 @@ class ClusterBootstrap:
         return self._begins is not None
 
     def check_cluster(self, log: LogStore, has_replicas: bool) -> None:
-        """Apply `ClusterOptions.cluster_id`: without `join`, an empty directory starts the cluster
-        of this id. Raises `StorageFailed` for data of another cluster."""
+        """Check the data directory against `--cluster-id`. Without `--join`, an empty directory
+        starts a cluster with that id. Raises `StorageFailed` for another cluster's data."""
         wanted = self.connections.options.cluster_id
         if not wanted or log.notes.identity.cluster_id == wanted:
             return
@@ -367,8 +370,8 @@ class ClusterBootstrap:
         return recovered
 
     async def _check_is_no_copy(self, notes: LogNotes) -> None:
-        """Raise `StoreCopied` if another process runs with the same data at the address that this
-        store had before. Both would vote with the same replicas, which can lose messages."""
+        """Raise `StoreCopied` if another process runs with a copy of this data directory at this
+        node's previous address. Both would vote as the same replicas, which can lose messages."""
         number, store = self.members.number, notes.identity.store_uuid
         me = next((node for node in self.members.all() if node.store == store), None)
         options = self.connections.options

@@ -35,8 +35,7 @@ CONNECT_WAIT_S = 3.0
 """Maximum time that a leader tries to reach the node of a new replica."""
 
 BLANK_KEPT_S = 60.0
-"""Time after which a node removes a blank replica that the shard's leader does not know: the leader
-has used another id."""
+"""Time after which a node removes an empty replica that the leader never added to the shard."""
 
 CAUGHT_UP_ENTRIES = 1_000
 """Maximum number of entries that a learner may be behind when it becomes a voter."""
@@ -76,7 +75,7 @@ class ConfChanges:
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._created: dict[int, float] = {}
-        """By shard: the time at which this node created a blank replica."""
+        """When this node created its empty replica of each shard."""
         self.reports.on_led(self._drop_if_removed)
         self.reports.on_led(self._end_quarantine)
         self.endpoint.serve(rpc.create_replica, self.create_replica)
@@ -106,8 +105,8 @@ class ConfChanges:
         self._created[shard] = self._loop.time()
 
     async def add_learner(self, shard: int, node: int) -> int:
-        """Add a replica on a node, as a learner, to a shard that this node leads. Returns the
-        replica's id; if the node already has one, that one's."""
+        """Add a learner on `node` to a shard that this node leads. Returns the id of the new
+        replica, or of the replica that the node already has."""
         leader = self.endpoint.require_leader(shard)
         present = next(
             (member for member in sorted(leader.members.members) if host_node(member) == node), None
@@ -208,6 +207,8 @@ class ConfChanges:
             or led.applied < replica.applied_index
         ):
             return
+        # An empty replica is created before the leader adds it, so it gets some time to appear
+        # among the members.
         age_s = self._loop.time() - self._created.get(led.shard, self._started)
         if replica.applied_index or age_s > BLANK_KEPT_S:
             self.spawn(
@@ -216,7 +217,8 @@ class ConfChanges:
             )
 
     def _end_quarantine(self, _node: int, led: ReportedShard) -> None:
-        """Drop a replica in quarantine once its shard works without it."""
+        """Delete a corrupt replica's files once the leader reports that it is no longer a
+        member."""
         if led.shard in self.store.quarantined and all(
             host_node(member) != self.members.number for member in led.members
         ):
@@ -324,7 +326,8 @@ class LeaderTransfers:
                 )
 
     def _unfitness(self) -> tuple[str, list[int]]:
-        """Why this node should not lead (empty if it may), and the nodes that are no better."""
+        """Return why this node should not lead (empty if it may), and the nodes with an equal or
+        worse problem."""
         spared = self.reports.nodes_with(NodeCondition.DISK_FULL)
         if self.store.space.is_full:
             return "the disk is full", spared

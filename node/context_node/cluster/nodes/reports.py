@@ -30,11 +30,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 ROOM_BYTES_MAX = 1 << 30
 ROOM_UNIT_BYTES = 1 << 20
-"""The room on the disk is reported only below that maximum and in this unit, because each change
-causes a report."""
+"""Free disk space is reported only below `ROOM_BYTES_MAX`, and rounded to this unit, because each
+change causes another report."""
 
 KEY_REPORT_DELAY_S = 0.02
-"""Time for which requests are collected for one report."""
+"""How long the usage of API keys is collected before it is reported to the other nodes."""
 
 _key_reports = msgspec.msgpack.Decoder(dict[str, KeyReport])
 
@@ -65,7 +65,7 @@ class Reports:
         self.report_due = asyncio.Event()
         """Set when the other nodes need a report at once. The waiter clears it."""
         self.received: dict[int, ReceivedReport] = {}
-        """By node: what it reported the last time."""
+        """The latest status report from each other node."""
         self._store = store
         self._members = members
         self._connections = connections
@@ -141,7 +141,8 @@ class Reports:
         return [node for node, one in self.received.items() if condition in one.report.conditions]
 
     def disk_rooms(self) -> dict[int, int]:
-        """By number, the room of the other nodes that reported little on their disks."""
+        """Return the bytes available for new data on each other node that is short of disk
+        space."""
         return {
             node: room
             for node, received in self.received.items()
@@ -201,7 +202,8 @@ class Reports:
 def share_rates(
     rates: KeyRates, members: Members, connections: MemberConnections, clock: Callable[[], float]
 ) -> None:
-    """Exchange the reports of `rates` from now on. `clock` is that of its requests."""
+    """Start exchanging the usage of API keys with the other nodes, so that rate limits hold across
+    the cluster. `clock` must be the clock that `rates` is used with."""
     loop = asyncio.get_running_loop()
 
     def send() -> None:

@@ -43,7 +43,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True):
     """The response to a node that became a member."""
 
     number: int
-    """Its number."""
+    """The number assigned to the new member."""
     cluster_id: str
     shards: int
     """Number of shards of contexts in the cluster."""
@@ -73,20 +73,20 @@ class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
     is_joint: bool
     failure: str | None
     followers: tuple[Follower, ...]
-    """Empty unless this replica leads."""
+    """The progress of the shard's replicas. Empty unless this replica is the leader."""
     is_corrupt: bool = False
     is_restoring: bool = False
 
 
 class NodeHealth(msgspec.Struct, frozen=True, array_like=True):
-    """The conditions of a node and what they depend on. See `NodeView`."""
+    """A node's current problems, with its disk space and the expiry of its certificate."""
 
     conditions: tuple[str, ...] = ()
     disk_free_bytes: int | None = None
     disk_size_bytes: int | None = None
     certificate_expires_at: str | None = None
     reason: str = ""
-    """More about conditions that only a comparison with the other nodes shows."""
+    """Explains the problems that show only in comparison with other nodes, such as clock skew."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -99,30 +99,32 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the node is not ready."""
     replicas: tuple[ReplicaStatus, ...]
     epoch: int = 0
-    """The newest administrator's epoch in its replica of the system group; 0 without a replica."""
+    """The newest fencing token of an administrator; 0 if the node has no replica of the system
+    group."""
     factor: int = 0
     """The replication factor in its replica of the system group; 0 without a replica."""
     revision: int = 1
     """The newest revision of commands that the node understands."""
     has_slow_disk: bool = False
     archive: ArchiveView | None = None
-    """None without an archive."""
+    """How far the Postgres archive lags behind this node; None without an archive."""
     secrets: tuple[str, ...] = ()
     """The names of the cluster secrets that the node accepts, the newest first."""
     health: NodeHealth = NodeHealth()
     last_backup: BackupRecord | None = None
     unreachable_s: dict[int, float] = {}
-    """See `MembersWatch.unreachable_s`."""
+    """Seconds for which each member has been unreachable from all nodes."""
     services: dict[str, ServiceView] = {}
 
 
 AdminCommand = MarkNode | SetReplication | RaiseLevel | AdvanceEpoch
-"""A step of an administrator in the system group. The leader replaces `at_ms` by its own time."""
+"""An administrator's change to the cluster. The leader replaces `at_ms` with its own time."""
 
 
 RAFT, REPORT, QUIESCE, AWAKE, BEAT, KEYS = b"R", b"L", b"Q", b"W", b"B", b"K"
-"""The first byte of a one-way message: Raft messages by shard; a `Report`; groups that stop
-ticking; shards whose replica at the sender refuses to stop; a liveness message without a body."""
+"""The first byte of a one-way message, which gives its type: Raft messages, a status report, a
+notice that groups are quiesced, a refusal to quiesce, a liveness heartbeat, or the usage of API
+keys."""
 
 
 class ReportedShard(msgspec.Struct, frozen=True, array_like=True):
@@ -133,9 +135,9 @@ class ReportedShard(msgspec.Struct, frozen=True, array_like=True):
     applied: int
     """The leader's applied index."""
     members: tuple[int, ...]
-    """The ids of the shard's replicas at that index."""
+    """The ids of the shard's replicas, as of the leader's applied index."""
     replicas_reachable: int
-    """Number of complete replicas on nodes that the leader reaches."""
+    """Number of up-to-date voters on nodes that the leader is connected to."""
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):
@@ -143,18 +145,19 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
 
     led: tuple[ReportedShard, ...]
     level: int = 1
-    """The feature level."""
+    """The cluster's feature level, as the sender knows it."""
     has_slow_disk: bool = False
     peer: str = ""
     """The address that other nodes dial (`host:port`)."""
     conditions: tuple[str, ...] = ()
-    """See `NodeCondition`. A newer version may know others."""
+    """The node's current problems, as `NodeCondition` values. A newer version may send unknown
+    ones."""
     unreached: tuple[int, ...] | None = None
-    """The numbers of the members to which the node has no connection; None in a notice."""
+    """The members that the node is not connected to; None if it only sent a failure notice."""
     clock_ms: int | None = None
-    """The node's clock, in Unix milliseconds; None in a notice."""
+    """The node's clock in Unix milliseconds; None if it only sent a failure notice."""
     disk_room_bytes: int | None = None
-    """`DiskSpace.room_bytes`, rounded down; None if the node has plenty."""
+    """Disk space available for new data, rounded down; None if the node has plenty."""
 
 
 Arguments = TypeVarTuple("Arguments")
@@ -171,10 +174,11 @@ class RemoteCall(Generic[*Arguments, Result]):
     """A call between nodes, with the types of its arguments and result."""
 
     def __init__(self, name: str, types: Mapping[str, Any], *, is_write: bool) -> None:
-        """`types` has those of the arguments in their order, and that of the result as `return`."""
+        """`types` maps the argument names, in order, to their types, and `return` to the result's
+        type."""
         self.name = name
         self.is_write = is_write
-        """Whether a lost response leaves the outcome unknown."""
+        """Whether the call changes state, so that a lost response leaves its outcome unknown."""
         self._result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(types["return"])
         arguments = tuple(kind for name, kind in types.items() if name != "return")
         self._arguments: msgspec.msgpack.Decoder[tuple[*Arguments]] = msgspec.msgpack.Decoder(
@@ -182,15 +186,15 @@ class RemoteCall(Generic[*Arguments, Result]):
         )
 
     def encode(self, *arguments: *Arguments) -> bytes:
-        """The call as a request."""
+        """Encode a request for this call with these arguments."""
         return _encode((self.name, arguments))
 
     def decode_arguments(self, data: msgspec.Raw) -> tuple[*Arguments]:
-        """The arguments of a request. Raises `msgspec.MsgspecError` for other types."""
+        """Decode a request's arguments. Raises `msgspec.MsgspecError` if their types are wrong."""
         return self._arguments.decode(data)
 
     def decode_response(self, data: bytes) -> Result:
-        """The result in a response. Raises the `ApiError` if the response is one."""
+        """Decode a response and return its result, or raise the `ApiError` that it contains."""
         code, body = _pairs.decode(data)
         if not code:
             return self._result.decode(body)
@@ -214,18 +218,18 @@ class RemoteCall(Generic[*Arguments, Result]):
 
 
 def decode_request(data: bytes) -> tuple[str, msgspec.Raw]:
-    """The name of the call in a request, and its arguments for `RemoteCall.decode_arguments`.
-    Raises `msgspec.MsgspecError` for bytes that are no request."""
+    """Split a request into the call's name and its still encoded arguments. Raises
+    `msgspec.MsgspecError` for an invalid request."""
     return _pairs.decode(data)
 
 
 def encode_result(result: Any) -> bytes:
-    """The result of a call."""
+    """Encode the response to a successful call."""
     return _encode(("", result))
 
 
 def encode_error(error: ApiError) -> bytes:
-    """The error of a call."""
+    """Encode the response to a failed call."""
     if isinstance(error, NotShardLeader):
         return _encode((_NOT_HERE, (error.message, {**error.details, "leader": error.leader})))
     return _encode((to_result(error).code, (error.message, dict(error.details))))
@@ -248,7 +252,8 @@ def _write(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, 
 
 @_write
 def join(member: RegisterNode, cluster_id: str) -> Welcome:
-    """`cluster_id`: the cluster that the member's data belongs to; empty if none."""
+    """Register a node as a member. `cluster_id` is the cluster that its data belongs to, or
+    empty."""
 
 
 @_read

@@ -34,7 +34,8 @@ PULLS_AT_ONCE = 2
 
 
 class SnapshotTransfers:
-    """Both ends of the transfer. `spawn` runs a task whose failure does not end the node."""
+    """Sends and receives Raft snapshots. `spawn` runs a task whose failure does not end the
+    node."""
 
     def __init__(
         self,
@@ -53,7 +54,8 @@ class SnapshotTransfers:
         self._spawn = spawn
         self._loop = asyncio.get_running_loop()
         self._snapshots: dict[int, list[tuple[Snapshot, float]]] = {}
-        """By shard: its snapshots, each with the time of the last request."""
+        """The snapshots on offer for each shard, each with the time when a chunk was last
+        requested."""
         self._is_taking: set[int] = set()
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         endpoint.serve(rpc.snapshot_chunk, self._chunk)
@@ -112,6 +114,7 @@ class SnapshotTransfers:
 
     def _discard(self, shard: int, snapshot: Snapshot) -> None:
         kept = self._snapshots.pop(shard, [])
+        # Raft announces only the newest snapshot.
         if kept and snapshot is kept[-1][0]:
             self._withdraw(shard)
         if others := [each for each in kept if each[0] is not snapshot]:

@@ -43,7 +43,8 @@ def log_erasure(event: AuditEvent, context_id: str) -> None:
 
 
 def erasure_counts() -> Metric:
-    """The metric of the erasures. Only the leader counts one, so the nodes' values add up."""
+    """Return the metric that counts erasures. Only the leader counts an erasure, so the nodes'
+    values can be summed."""
     counts = CounterMetricFamily(
         "contextstore_erasures",
         "Purged contexts and erased messages. The cause `retention` counts expired contexts.",

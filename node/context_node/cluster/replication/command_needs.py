@@ -87,7 +87,7 @@ MakesRoom = (
     | WithholdMessages
     | EndWithdrawals
 )
-"""Commands that a full disk still takes: they let data go, or need almost no space."""
+"""Commands that are accepted even on a full disk, because they free space or need almost none."""
 
 WithoutContext = (
     PolicyCommand
@@ -138,8 +138,8 @@ WithText = (
 def load_context(
     context_id: str, state: ShardState, store: StateStore, rows: Callable[[int], Rows]
 ) -> Context | None:
-    """Read a context from the database into `state`; None if it does not exist. `rows` returns the
-    reader of the stored messages of an ordinal."""
+    """Read a context from the database into `state`; None if it does not exist. `rows` returns a
+    reader of stored messages, given the context's internal number."""
     row = store.context_by_id(context_id)
     if row is None or row.ordinal in state.changes.purged:
         return None
@@ -153,9 +153,10 @@ def load_context(
 
 
 def needs_stored_rows(command: Command, state: ShardState) -> bool:
-    """Whether the database must have all changes before the command is applied. It may then change
-    old rows, which readers take from the database, so another flush must follow."""
-    # After a reset, a pending deletion of old keys would take new ones.
+    """Whether pending changes must be written to the database before this command is applied. Such
+    a command may change old rows that readers fetch from the database, so another flush must follow
+    it."""
+    # After a clock reset, a pending deletion of old idempotency keys would delete new ones too.
     if isinstance(command, EraseMessage | FinishLoad | ResetClock):
         return True
     if returning(command) and has_references(command):
@@ -168,7 +169,8 @@ def needs_stored_rows(command: Command, state: ShardState) -> bool:
 def without_references(
     command: Command, context_of: Callable[[str], Context | None], store: StateStore
 ) -> Command:
-    """The command with the messages that it refers to. Raises `RowsGone`."""
+    """Return the command with its references to stored messages replaced by the messages
+    themselves. Raises `RowsGone`."""
     if isinstance(command, Returning) and has_references(command):
         context = context_of(command.context_id)
         if context is not None:
@@ -183,8 +185,8 @@ def found_for(
     context_of: Callable[[str], Context | None],
     store: StateStore,
 ) -> Found:
-    """Load the contexts that a command names, by `context_of`. Returns the stored rows of its key
-    and message ids."""
+    """Fetch the stored data that a command needs before it is applied. Loads its contexts through
+    `context_of`, and returns the rows of its idempotency key and message ids."""
     key: KeyUse | None = None
     ids: list[str] = []
     if isinstance(command, AppendMessages):
@@ -222,9 +224,13 @@ def found_for(
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
-    """Whether a command that had no effect may have put erased text into the log again: a retry, a
-    summary that came too late, or a part of a fork that an erasure has cancelled. After
-    `BeginWithdrawal`, earlier appends may have such text among their candidates."""
+    """Whether a command that had no effect may have put erased text into the Raft log again, so
+    that the log needs another vacuum.
+
+    Examples are a retry, a late summary, and a part of a fork that an erasure has cancelled. It
+    also holds for `BeginWithdrawal`, because earlier appends may carry the text among their
+    candidates for recall.
+    """
     if isinstance(command, FinishLoad | BeginWithdrawal):
         return True
     if isinstance(command, AppendMessages) and command.recall and command.recall.shared:
@@ -244,8 +250,8 @@ def added_bytes(
     context_of: Callable[[str], Context | None],
     store: StateStore,
 ) -> int:
-    """About how much a command of this encoded size adds to the size of its context. It is 0 for
-    the retry of a write that has happened, which must get its first result (H4). Raises
+    """Estimate how many bytes a command adds to its context. A retry of a completed write adds 0,
+    so that it gets its original result even at the storage limit (H4). Raises
     `IdempotencyConflict`."""
     if isinstance(command, MakesRoom | LoadRows | FinishLoad):  # A fork counts its own rows.
         return 0
@@ -274,15 +280,15 @@ def added_bytes(
 
 
 def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str, IdRow]:
-    """The present rows of the known ones among these message ids."""
+    """Look up message ids in memory and in the database. Unknown ids are left out of the result."""
     fresh = {name: context.fresh_ids[name] for name in ids if name in context.fresh_ids}
     others = [name for name in ids if name not in fresh]
     return store.message_ids(context.ordinal, others) | fresh
 
 
 class AppliedRows:
-    """The `StoredRows` of a command: those of the database, with the command's own changes. The
-    `store` must have all changes of earlier commands. Methods raise `StorageError`."""
+    """Reads database rows as the command being applied sees them, including its own changes. All
+    earlier commands must have been flushed to `store`. Methods raise `StorageError`."""
 
     def __init__(self, store: StateStore, changes: Changes) -> None:
         self._store = store

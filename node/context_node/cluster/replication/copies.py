@@ -25,13 +25,15 @@ Result = TypeVar("Result")
 
 
 class MachineCopy(NamedTuple):
-    """A state machine that no other code uses, with at most one context, and its database."""
+    """A private copy of a shard's state machine with at most one context, and a reader of its
+    database."""
 
     machine: Machine
     store: StateStore
 
     def apply(self, index: int, command: Command) -> CommandOutcome:
-        """Apply a command for that context. Afterwards the machine needs `store` no more."""
+        """Apply a command to the copied context. Afterwards the copy no longer needs the
+        database."""
         machine, context_of = self.machine, self.machine.contexts.get
         command = without_references(command, context_of, self.store)
         outcome = machine.apply(index, command, found_for(command, machine, context_of, self.store))
@@ -42,7 +44,7 @@ class MachineCopy(NamedTuple):
 
 
 def items_in_memory(context: Context | None) -> list[Item] | None:
-    """The items of a window, unless some would have to be read."""
+    """Return a window's items if all of them are in memory; otherwise None."""
     if context is None or context.window.unloaded.unread_count:
         return None
     return context.window.items_from(0)
@@ -54,8 +56,11 @@ def work_on_copy(
     items: Sequence[Item] | None,
     job: Callable[[MachineCopy], Result],
 ) -> Result:
-    """The result of a job, in any thread. The store has all changes, and gets no flush during the
-    call. `items` are the context's `items_in_memory`. Raises `StorageError`."""
+    """Run `job` on a copy of the state machine that is read from the database. Safe in any thread.
+
+    `store` must be fully flushed, and must not be written during the call. `items` are the window's
+    items, if they are already in memory. Raises `StorageError`.
+    """
     with store.reader() as reader:
         machine = read_machine(reader.applied(), reader.policies())
         context = load_context(context_id, machine, reader, lambda at: partial(reader.messages, at))
@@ -65,8 +70,9 @@ def work_on_copy(
 
 
 def adopt(machine: Machine, copy: Machine) -> None:
-    """Give a machine the state of its copy. Nothing has changed the machine since the copy was
-    made. Its contexts remain the same objects, because requests may hold them."""
+    """Replace a state machine's state with that of its copy. The original must not have changed
+    since it was copied. Contexts are updated in place, because requests may hold references to
+    them."""
     contexts = machine.contexts
     for context_id, new in copy.contexts.items():
         kept = contexts.setdefault(context_id, new)

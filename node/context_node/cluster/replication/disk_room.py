@@ -17,10 +17,11 @@ from context_node.state.shard.file_state import CHUNK_BYTES, StoreChunk
 from context_node.storage.disk import DiskSpace
 
 COPIES: Final = 4
-"""How often a byte can be on the disk at once: in the log and the state, and in their WALs."""
+"""Number of copies of a write that can be on disk at once: in the log, the state database, and
+their two WALs."""
 
 SMALL_BYTES: Final = 64 << 10
-"""Smaller commands, except for files, go on until the disk counts as full."""
+"""Commands below this size, except for file chunks, are accepted until the disk counts as full."""
 
 DISK_FULL: Final = (
     "The disk is full: only reads and deletions work. Writes work again as soon as there is space."
@@ -30,18 +31,20 @@ FULL_RETRY_S: Final = 5
 
 
 class DiskRoom:
-    """The room that one replica has for new data. Without a measurement it has no limit."""
+    """The disk space that one replica may use for new data. It is unlimited until first
+    measured."""
 
     def __init__(self, space: DiskSpace) -> None:
         self.is_full = False
         self._space = space
         self._charged_max = math.inf
         self._claims: dict[bytes, int] = {}
-        """By upload, the bytes of its present file that are charged and have not arrived."""
+        """For each upload, the bytes of its current file that are reserved but have not arrived
+        yet."""
 
     def note(self, room_bytes: float, *, is_full: bool) -> None:
-        """Take the shard's room from now on, as in `DiskSpace.room_bytes`. With `is_full` all new
-        data is refused."""
+        """Set how many more bytes of disk space the shard may use. With `is_full`, all new data is
+        refused."""
         self.is_full = is_full
         self._charged_max = self._space.charged_bytes + room_bytes
 
@@ -63,7 +66,7 @@ class DiskRoom:
             )
 
     def charge(self, command: Command, size_bytes: int) -> None:
-        """Count a command that this replica or another one has proposed."""
+        """Deduct a command from the available disk space, whichever replica has proposed it."""
         if isinstance(command, StoreChunk):
             size_bytes = self._unclaimed_bytes(command)
             self._claims[command.upload] = _bytes_from(command) - len(command.data)
@@ -72,11 +75,12 @@ class DiskRoom:
         self._space.charged_bytes += COPIES * size_bytes
 
     def drop_claims(self, kept: Container[bytes]) -> None:
-        """Forget all uploads but the `kept` ones."""
+        """Release the space reserved for all uploads that are not in `kept`."""
         self._claims = {name: size for name, size in self._claims.items() if name in kept}
 
     def owed_bytes(self, unstored_bytes: int) -> int:
-        """The space that the claims and so many bytes of commands may still take."""
+        """Return the disk space still needed for unfinished uploads and for `unstored_bytes` of
+        commands."""
         return COPIES * (unstored_bytes + sum(self._claims.values()))
 
     def _unclaimed_bytes(self, chunk: StoreChunk) -> int:
@@ -84,5 +88,5 @@ class DiskRoom:
 
 
 def _bytes_from(chunk: StoreChunk) -> int:
-    """The size of a chunk and the later ones of its file."""
+    """Return the bytes from the start of this chunk to the end of its file."""
     return chunk.size_bytes - chunk.number * CHUNK_BYTES

@@ -35,10 +35,10 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.records import ShardRecord
 
 ShardMessage = tuple[int, bytes]
-"""(shard, packed Raft message) between two nodes. A plain tuple, because every append has some."""
+"""(shard, packed Raft message), as sent between nodes. It is a plain tuple for speed."""
 
 GATHER_S = 0.005
-"""Maximum time that a batch waits for more records."""
+"""Maximum time that a batch of log writes waits for more records before it is committed."""
 
 QUIET_TURNS = 3
 """Number of turns of the event loop without a new record after which a batch is closed. Clients
@@ -47,7 +47,8 @@ socket to the batch. A single writer loses microseconds, and many writers share 
 PostgreSQL's `commit_delay` is similar, but sleeps."""
 
 JOINING_TURNS = 5
-"""Number of further turns for a command that joins the batch: it still has to be made."""
+"""Extra event loop iterations for which a batch stays open, so that a caller of `next_batch` has
+time to build its command."""
 
 
 class Engine:
@@ -124,7 +125,8 @@ class Engine:
         self.writer.forget(replica)
 
     def queue(self, replica: Replica) -> None:
-        """Drain a replica's group at the end of this turn of the event loop."""
+        """Schedule the processing of a replica's pending Raft work at the end of this event loop
+        iteration."""
         replica.is_quiesced = False
         if replica not in self._queue:
             self._queue[replica] = None
@@ -138,6 +140,8 @@ class Engine:
             # Removed first: work that arrives while the group is drained belongs to the next turn.
             del self._queue[replica]
             self._drain(replica)
+        # A leader may send entries before its own fsync (P3). Messages that must wait for the disk
+        # are in `replica.held`, not in the outbox.
         self._post()
         self.writer.commit()
 
@@ -166,8 +170,9 @@ class Engine:
         return notices
 
     def quiesce(self, node: int, notices: Iterable[QuiesceNotice]) -> list[int]:
-        """A node reports that groups that it leads are quiesced. Their replicas here apply what is
-        committed. Returns the shards whose replica has a different state and stays awake."""
+        """Handle another node's notices that the groups it leads are quiesced. The local replicas
+        apply what is committed and stop ticking. Returns the shards whose state differs and that
+        stay awake."""
         awake = []
         for notice in notices:
             replica = self.replicas.get(notice.shard)
@@ -199,8 +204,8 @@ class Engine:
                 replica.awake_until = replica.ticks + replica.election_ticks
 
     def wake_led_by(self, node: int, silent_ticks: int = 0) -> None:
-        """Wake the groups led by a node that has become silent. They elect a new leader as soon as
-        if they had been awake."""
+        """Wake the quiesced groups whose leader's node has become silent. `silent_ticks` counts
+        towards their election timeout, so they fail over as fast as active groups."""
         for replica in led_by(self.replicas.values(), node):
             replica.is_quiesced = False
             with suppress(Unavailable), replica.guarding():
@@ -244,8 +249,8 @@ class Engine:
         return False
 
     def lost(self, node: int) -> None:
-        """Messages to this node were lost. Leaders probe its replicas before they stream entries
-        again."""
+        """Tell Raft that messages to `node` were lost, so that leaders probe its replicas before
+        they stream entries again."""
         for replica in self.replicas.values():
             if replica.has_peers and replica.leads:
                 try:
@@ -256,7 +261,7 @@ class Engine:
                     replica.stop(error)
 
     def _post(self) -> None:
-        """Send the messages of this turn, in one batch for each node."""
+        """Send the queued Raft messages, in one batch for each node."""
         if self._outbox:
             outbox, self._outbox = self._outbox, {}
             for node, messages in outbox.items():
@@ -267,8 +272,9 @@ class Engine:
             self._outbox.setdefault(host_node(to), []).append((shard, message))
 
     def _drain(self, replica: Replica, persisted: int | None = None) -> None:
-        """Process all work of one group. `persisted`: the newest Ready whose record has become
-        durable. A defect stops only this replica."""
+        """Process one group's pending Raft work: send messages, queue log records, apply entries
+        and serve reads. `persisted` is the number of the newest `Ready` that has become durable. A
+        bug stops only this replica."""
         if replica.failure is not None or self.writer.failure is not None or replica.is_installing:
             return
         group = replica.group
@@ -304,8 +310,9 @@ class Engine:
         self.has_new_leader |= role == Role.LEADER
 
     def _send_messages(self, replica: Replica, ready: Ready) -> bool:
-        """Send the messages of a Ready. Returns False if the Ready replaces the replica's state:
-        the rest of it must not be used then."""
+        """Send the messages of a Raft `Ready`, holding back those that must wait for the disk.
+        Returns False if it brings a snapshot, in which case the caller must ignore the rest of
+        it."""
         if ready.snapshot is not None:
             replica.expect_snapshot()
             self._on_snapshot(replica, ready)
@@ -321,7 +328,7 @@ class Engine:
         return True
 
     def _records_durable(self, promises: list[tuple[Replica, int]]) -> None:
-        """Report durable records to their groups; apply the entries that this
+        """Tell the Raft groups that their log records are durable, and apply the entries that this
         commits."""
         for replica, number in promises:
             self._drain(replica, number)
@@ -369,8 +376,11 @@ class Engine:
 
 
 class LogWriter:
-    """`on_durable` receives the replicas whose records were synced, each with the number of the
-    Ready that contained the record. `on_failure` is called when the log cannot be written."""
+    """Writes the Raft records of all replicas to the log in batches, with one fsync for each batch.
+
+    `on_durable` receives the replicas whose records were synced, each with the number of its
+    `Ready`. `on_failure` is called when the log cannot be written.
+    """
 
     def __init__(
         self,
@@ -383,7 +393,7 @@ class LogWriter:
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self.failure: BaseException | None = None
-        """Set by `stop` and never cleared."""
+        """The error that has stopped the writer for good; None while it works."""
         self.disk = DiskWatch(slow_disk_s)
         self.commits = 0
         self.records = 0
@@ -396,7 +406,8 @@ class LogWriter:
         self._on_failure = on_failure
         self._gathered: list[ShardRecord] = []
         self._promises: list[tuple[Replica, int]] = []
-        """The arguments for `on_durable` that belong to the gathered records."""
+        """The replica and `Ready` number of each record in the next batch, to report once it is
+        durable."""
         self._has_changes = False
         """Whether the log's open transaction contains a change other than a batch."""
         self._jobs: list[tuple[Callable[[], Any], Callable[[BaseException | None], None]]] = []
@@ -410,7 +421,7 @@ class LogWriter:
         self._quiet_turns = 0
         self._opened_at = 0.0
         self._joining: deque[asyncio.Future[None]] = deque()
-        """Calls of `next_batch`."""
+        """A future for each caller that is waiting in `next_batch`."""
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
@@ -435,6 +446,7 @@ class LogWriter:
         commit."""
         if self._is_busy or self.failure is not None or self._is_closed:
             return
+        # A job needs the log without an open transaction, so earlier changes are committed first.
         if self._jobs and not self._has_changes:
             self._run_job()
             return
@@ -451,8 +463,8 @@ class LogWriter:
             self._loop.call_soon(self._close_batch)
 
     def _close_batch(self) -> None:
-        """Write the batch, unless recent turns brought records and the batch is younger than
-        `GATHER_S`."""
+        """Write the batch once records have stopped arriving or it is `GATHER_S` old. Otherwise
+        check again in the next event loop iteration."""
         records = len(self._gathered)
         self._quiet_turns = 0 if records > self._records_seen else self._quiet_turns + 1
         self._records_seen = records
@@ -488,8 +500,8 @@ class LogWriter:
             self._synced(promises, error)
 
     def _synced(self, promises: list[tuple[Replica, int]], error: BaseException | None) -> None:
-        """The next commit starts before the replicas process this one, so that the disk does not
-        wait."""
+        """Handle the end of an fsync. The next commit starts before the replicas are notified, to
+        keep the disk busy."""
         if not self._is_syncing:
             return  # `close` has already reported an unknown outcome to the log.
         self.disk.end(self._loop.time())
@@ -511,9 +523,8 @@ class LogWriter:
         self.checkpoints += error is None
 
     async def next_batch(self, timeout_s: float) -> None:
-        """Wait until other requests open a batch, at most `timeout_s`. A command proposed at once
-        joins that batch, so it needs no fsync of its own and delays no other request by one. Each
-        batch serves one caller."""
+        """Wait at most `timeout_s` until other requests start a batch of log writes. A command
+        proposed right afterwards shares that batch's fsync. Each batch wakes one caller."""
         opened: asyncio.Future[None] = self._loop.create_future()
         self._joining.append(opened)
         with suppress(TimeoutError):
@@ -535,6 +546,8 @@ class LogWriter:
         if self.failure is not None:
             return
         if self._is_busy:
+            # An empty job keeps the change in order with the other jobs. Its callback makes the
+            # change on the event loop.
             self._jobs.append((lambda: None, lambda _error: self.change(change)))
             return
         try:

@@ -20,15 +20,17 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageCorrupt, StorageError
 
 FLUSH_PREPARATIONS = 3
-"""How often a flush is prepared while more changes arrive. Then it holds them up."""
+"""Maximum number of passes that compress new messages ahead of a flush while writes continue. The
+flush does the rest itself, which blocks the event loop."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
-"""Size of the messages that are prepared for a flush in one turn, and of one that needs a thread.
-Smaller ones are faster on the event loop, which a thread would keep from the interpreter's lock."""
+"""Ahead of a flush, `SLICE_BYTES` of messages are compressed in each event loop iteration, and a
+message above `THREAD_ABOVE_BYTES` goes to a thread. For smaller ones, competing for the interpreter
+lock would cost more than it saves."""
 
 
 class Source(Protocol):
-    """What a flusher reads of its `Replica`."""
+    """The attributes of a `Replica` that its `Flusher` reads."""
 
     applied_index: int
     applied_term: int
@@ -37,8 +39,8 @@ class Source(Protocol):
 
 
 class Flusher:
-    """Stores the changes of one replica. At first, `store` has all that `source` has applied.
-    `on_storage_error` is called if a flush for a read fails."""
+    """Writes one replica's applied changes to its database, which must be up to date when this
+    object is created. `on_storage_error` is called if a flush for a read fails."""
 
     def __init__(
         self,
@@ -55,8 +57,8 @@ class Flusher:
         here (P7)."""
         self.durable_term = source.applied_term
         self.members_index = source.applied_index
-        """The entry of the newest configuration applied since the start. After a crash it counts
-        only if it is known to be committed, so maintenance makes it durable soon."""
+        """Log index of the newest membership change applied since the start. Maintenance makes it
+        durable soon, because after a crash it takes effect only if it is known to be committed."""
         self.lock = asyncio.Lock()
         """Held while a worker checkpoints, vacuums or hashes the database. No flush may run
         then."""
@@ -73,16 +75,16 @@ class Flusher:
         return self.stored_index < self._source.applied_index
 
     def note_changes(self, now: float) -> None:
-        """The replica has applied entries at this time of the event loop."""
+        """Record that the replica has unflushed changes. `now` is the event loop's time."""
         if self.dirty_since is None:
             self.dirty_since = now
 
     def note_members(self, index: int) -> None:
-        """The replica has applied a configuration at entry `index`."""
+        """Record that the replica has applied a membership change at entry `index`."""
         self.members_index = index
 
     def note_durable(self, index: int, term: int) -> None:
-        """The database has fsynced everything up to entry `index` of `term`."""
+        """Record that the database has fsynced everything up to entry `index` of `term`."""
         self.durable_index, self.durable_term = index, term
 
     async def stored(self) -> None:
@@ -94,7 +96,8 @@ class Flusher:
             await self.store_all()
 
     async def store_all(self) -> None:
-        """As `stored`, for a caller that holds `lock`."""
+        """Write all applied changes to the database. The caller must hold `lock`. Raises
+        `Unavailable`."""
         await self.prepare()
         if self._source.failure is not None:
             raise Unavailable(self._source.failure)
@@ -109,7 +112,8 @@ class Flusher:
             ) from error
 
     async def prepare(self, after_slice: Callable[[], object] = lambda: None) -> None:
-        """Do most of the work of a large flush in slices. The caller holds `lock`."""
+        """Compress and index pending messages in small steps, so that a large flush blocks the
+        event loop only briefly. The caller must hold `lock`."""
         for _ in range(FLUSH_PREPARATIONS):
             if not (steps := self.steps()):
                 return
@@ -125,7 +129,8 @@ class Flusher:
                     await asyncio.sleep(0)
 
     def steps(self) -> list[Step]:
-        """The work that `prepare` would do now; none if a flush is quick."""
+        """Return the steps that would prepare the next flush; empty if the flush is quick
+        anyway."""
         return self._store.prepared.steps_for(self._machine.changes)
 
     def flush(self) -> None:

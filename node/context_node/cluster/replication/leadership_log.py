@@ -53,7 +53,8 @@ class _Tenure:
 
 
 class Leaderships:
-    """Counts since the start, and the losses that are not logged yet."""
+    """Counts the leaderships that this node has gained and lost, and collects the losses for
+    logging."""
 
     def __init__(self) -> None:
         self.gained = 0
@@ -62,13 +63,13 @@ class Leaderships:
         self._unlogged: dict[Loss, list[int]] = {}
 
     def hands_over(self, replica: Replica, to: int) -> None:
-        """The leader of this replica's group was asked to hand over to the member `to`."""
+        """Record that this leader was asked to transfer its leadership to the replica `to`."""
         if (tenure := self._led.get(replica.shard)) is not None:
             tenure.asked[to] = replica.ticks
 
     def note(self, replica: Replica, leader: int, role: int) -> None:
-        """Raft reports the leader of this replica's group (0: unknown) and the replica's own
-        role."""
+        """Record a change of the replica's Raft role. `leader` is the leader's replica id, or 0 if
+        unknown."""
         if role == Role.LEADER:
             self.gained += 1
             self._led[replica.shard] = _Tenure(replica.group.term)
@@ -82,6 +83,7 @@ class Leaderships:
 
     def _why(self, replica: Replica, tenure: _Tenure, leader: int) -> Loss:
         status = replica.group.status()
+        # No new term has begun, so the leader has stepped down by itself.
         if status.term == tenure.term:
             return Loss.UNHEARD if status.replica_id in replica.members.voters else Loss.REMOVED
         asked = max(
@@ -94,7 +96,7 @@ class Leaderships:
         return Loss.HANDED_OVER if is_on_purpose else Loss.REPLACED
 
     def forget(self, replica: Replica) -> None:
-        """The replica is no longer driven."""
+        """Stop tracking a replica that was removed from the engine."""
         self._led.pop(replica.shard, None)
 
     def tell(self, logger: logging.Logger) -> None:

@@ -8,15 +8,17 @@ from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.context import SEQ_MASK, BodyRow, Context
 
 ROWS_PER_QUERY = 8
-"""The same for the state database. Each may have a MiB, and the event loop unpacks them."""
+"""Maximum number of messages read by one database query. Each may be a MiB, and is decompressed on
+the event loop."""
 
 
 SMALL_QUERY_BYTES = 64 << 10
-"""Size of a query's messages below which the next query of a page reads more."""
+"""If a query returns fewer bytes than this, the next query asks for more messages."""
 
 
 def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:
-    """Messages [first, last] with their `Info`. None may be trimmed."""
+    """Yield the messages with seq in [first, last], with their `Info`. They must all still be on
+    this replica, not only in the archive."""
     tail_from = context.tail_from
     stored_last = min(last, tail_from - 1)
     while first <= stored_last:
@@ -32,8 +34,8 @@ def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Itera
 def hot_history(
     replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
 ) -> Iterator[BodyRow]:
-    """Messages [first, last] as (seq, body): stored ones from the database, the newest from memory.
-    None may be trimmed."""
+    """Yield (seq, body) of the messages in [first, last], from the database and from memory. They
+    must all still be on this replica, not only in the archive."""
     tail_from = context.tail_from
     fresh = [
         (seq, context.tail[seq - tail_from][1]) for seq in range(max(first, tail_from), last + 1)
@@ -61,7 +63,8 @@ def patched_rows(
     last: int = SEQ_MASK,
     after_revision: int = 0,
 ) -> Mapping[int, PatchedRow]:
-    """By seq, the present rows of the messages [first, last] that changed after a revision."""
+    """Return the metadata patches of the messages in [first, last] that are newer than
+    `after_revision`, by seq."""
     stored = replica.store.patched_rows(context.ordinal, first, last, after_revision)
     pending = replica.machine.changes.patched.get(context.ordinal, {})
     return stored | {

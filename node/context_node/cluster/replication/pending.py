@@ -32,8 +32,8 @@ OUTLIVE_ELECTIONS = 3
 is a new leader, unless no majority is left or its votes are split repeatedly."""
 
 RETRY_TICKS = 10
-"""Ticks after which a read index is requested again, under a new context, because a new leader does
-not know the old request."""
+"""Ticks after which an unanswered ReadIndex request is repeated with a new id, because a new leader
+does not know the old request."""
 
 WAIT_TICKS_MAX = 50
 """Ticks after which a waiting read is refused."""
@@ -79,21 +79,21 @@ class Proposals:
         self.queued_bytes += proposal.size
 
     def at(self, index: int) -> Proposal | None:
-        """The write that waits for this entry. It stays until `done`, so that `give_up` completes
-        it if applying raises."""
+        """Return the write that waits for this log entry, if any. It stays registered until `done`,
+        so that it still gets an error if applying the entry raises."""
         return self._waiting.get(index)
 
     def done(self, index: int, proposal: Proposal) -> None:
-        """The entry at this index was applied. If the write has no result yet, the entry was
-        another leader's (P13)."""
+        """Remove a write whose log index has been applied. If it has no result yet, another
+        leader's entry took its place, and it fails with `outcome_unknown` (P13)."""
         _give_up(proposal)
         del self._waiting[index]
         if proposal.since is None:
             self.queued_bytes -= proposal.size
 
     def outlive(self, tick: int) -> None:
-        """This replica has stepped down. The next leader may commit the pending writes or replace
-        them."""
+        """Start the timeout of the pending writes, because this leader has stepped down. The next
+        leader may still commit them."""
         for proposal in self._waiting.values():
             if proposal.since is None:
                 proposal.since = tick
@@ -139,8 +139,8 @@ class Reader:
 
 
 class PendingReads:
-    """Reads wait in three steps: for the request of an index, for the response, and until the index
-    is applied here."""
+    """Linearizable reads in progress. Each waits until a ReadIndex request is sent, then for the
+    response, and then until that index is applied here."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -155,16 +155,16 @@ class PendingReads:
 
     @property
     def has_unasked(self) -> bool:
-        """Whether reads are waiting for the request of an index."""
+        """Whether some reads still need a ReadIndex request to be sent."""
         return bool(self._unasked)
 
     def add(self, future: "asyncio.Future[None]", tick: int) -> None:
-        """Add a read. `ask` requests its index."""
+        """Queue a read for the next ReadIndex request."""
         self._unasked.append(Reader(future, tick))
 
     def ask(self, boot: bytes, tick: int) -> None:
-        """Request one read index from Raft for all new reads. Its context is never used again: a
-        late response to an earlier request would serve these reads too soon."""
+        """Send one ReadIndex request for all new reads. Its id is never reused, because a late
+        response to an earlier request would let these reads see stale data."""
         if not self._unasked:
             return
         self._count += 1
@@ -182,7 +182,7 @@ class PendingReads:
         self.let_go(applied)
 
     def let_go(self, applied: int) -> None:
-        """Entries up to `applied` are applied: let the reads up to there continue."""
+        """Resume the reads whose read index is at most `applied`."""
         if not self._ahead:
             return
         waiting = []
@@ -194,8 +194,8 @@ class PendingReads:
         self._ahead = waiting
 
     def tick(self, tick: int, *, is_applying: bool) -> None:
-        """Repeat requests that may be lost, and refuse reads that have waited too long. Those
-        with an index keep waiting while the replica `is_applying` long entries."""
+        """Repeat ReadIndex requests that may be lost, and refuse reads that have waited too long.
+        While `is_applying` is true, reads that already have their index do not time out."""
         if not self:
             return
         for context, (asked, readers) in list(self._asked.items()):
@@ -218,11 +218,8 @@ class PendingReads:
 
 
 class HeldMessages:
-    """Messages that may be sent only once their record, and every record before it, is durable (P1,
-    P2).
-
-    A record has the number of its Ready.
-    """
+    """Raft messages that may be sent only once their log record and all earlier records are durable
+    (P1, P2). A record is identified by the number of its `Ready`."""
 
     def __init__(self) -> None:
         self._newest_record = 0
@@ -238,9 +235,8 @@ class HeldMessages:
     def hold(
         self, messages: list[OutgoingMessage], record: int, persisted: int
     ) -> list[OutgoingMessage]:
-        """Hold `messages` until `record` is durable; 0 if they came without a record and wait for
-        the earlier ones. Returns them if they may be sent at once, because records up to
-        `persisted` are durable."""
+        """Hold `messages` until log record `record` is durable, or until all records so far are if
+        it is 0. If `persisted` shows that this is already so, return the messages for sending."""
         number = record or self._newest_record
         if number <= persisted:
             return messages
@@ -248,7 +244,8 @@ class HeldMessages:
         return []
 
     def release(self, persisted: int) -> list[OutgoingMessage]:
-        """Records up to `persisted` are durable. Returns the messages that may be sent now."""
+        """Return the messages that may be sent now that the log records up to `persisted` are
+        durable."""
         released: list[OutgoingMessage] = []
         while self._held and self._held[0][0] <= persisted:
             released += self._held.pop(0)[1]
@@ -256,8 +253,7 @@ class HeldMessages:
 
 
 class SnapshotAnnouncements:
-    """Members to which a snapshot was announced, each with the tick of the announcement or of the
-    last request for a part of it."""
+    """Tracks the followers that were offered a snapshot, so that a lost offer can be repeated."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -272,7 +268,8 @@ class SnapshotAnnouncements:
             self._ticks[member] = tick
 
     def note_request(self, tick: int) -> None:
-        """A part of the snapshot was requested. The member is unknown, so all get more time."""
+        """Restart the timeouts because a snapshot chunk was requested. The request does not name
+        its follower, so all get more time."""
         self.note(tuple(self._ticks), tick)
 
     def retry(self, tick: int) -> bool:
@@ -303,26 +300,27 @@ def _is_in_time(reader: Reader, tick: int, reason: str) -> bool:
 
 
 class ApplyPace:
-    """Makes a node pause after each entry that has read a whole window, and after many appended
-    messages, so that a series of them takes neither the event loop nor the memory (S1). Only the
-    small appends of other shards go on then."""
+    """Inserts a pause after each expensive log entry, such as one that reads a whole window, so
+    that a series of them cannot monopolize the event loop or the memory (S1). During a pause, only
+    small appends to other shards are applied."""
 
     PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
-    """A request takes several turns of the event loop, so a large window gets the long pause."""
+    """Lengths of the normal pause and of the pause after a large window, which gives waiting
+    requests the several event loop iterations that they need."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
-        """The shard of that entry, during a pause."""
+        """The shard that caused the current pause; None outside a pause."""
         self.on_pause: Callable[[], None] = lambda: None
-        """Is called in each pause, to free memory."""
+        """Called at the end of each pause, to free memory."""
         self.copying = asyncio.Lock()
-        """Held during `Replica.on_copy` for a long window, which takes much memory."""
+        """Allows only one copy of a long window at a time, because each takes much memory."""
         self.proposing = asyncio.Lock()
         """Held from the proposal of a command for a long window until it is applied."""
         self._loop = loop
 
     def pause(self, shard: int, *, is_long: bool) -> None:
-        """Such an entry of this shard was applied."""
+        """Start a pause, because this shard has applied an expensive entry."""
         if self.pauses_after is None:
             self._loop.call_later(self.LONG_PAUSE_S if is_long else self.PAUSE_S, self._end)
         self.pauses_after = shard

@@ -77,11 +77,12 @@ class Watch:
         self._heard: dict[int, int] = {}
 
     def heard(self, node: int) -> None:
-        """A frame of that node arrived."""
+        """Record a sign of life from a node."""
         self._heard[node] = self._ticks
 
     def forget(self, node: int) -> int:
-        """Watch a node again only after its next frame. Returns the ticks since its last one."""
+        """Stop watching a node until it is heard from again. Returns for how many ticks it has been
+        silent."""
         return self._ticks - self._heard.pop(node, self._ticks)
 
     def tick(self) -> list[int]:
@@ -91,7 +92,8 @@ class Watch:
 
 
 def watchers(replicas: Iterable[Replica]) -> list[int]:
-    """The nodes with members of the quiesced groups that these replicas lead."""
+    """Return the nodes that need this node's liveness heartbeats, because they are in a quiesced
+    group that it leads."""
     led = (replica for replica in replicas if replica.is_quiesced and replica.leads)
     return sorted({host_node(member) for replica in led for member in replica.members.members})
 

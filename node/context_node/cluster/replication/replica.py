@@ -109,13 +109,16 @@ DEFER_S = 0.002
 """Delay before a replica tries again to apply an entry that had to wait."""
 
 LOADED_BYTES_MAX = 1 << 20
-"""Size of the messages that entries may load in a row before other work has its turn."""
+"""Bytes of stored messages that a replica may read while applying entries before it pauses for
+other work."""
 
 APPENDED_MAX = 400
-"""Number of messages that entries may append in a row. Each takes about 50 µs."""
+"""Number of messages that a replica may append before it pauses for other work. Each takes about 50
+µs."""
 
 BATCH_ENTRIES, BATCH_ENTRY_BYTES = 32, 16 << 10
-"""Number of entries at which a follower applies them before its next tick, and the size of one."""
+"""A follower collects appends smaller than `BATCH_ENTRY_BYTES`, and applies them together at its
+next tick or once it has `BATCH_ENTRIES` of them."""
 
 SCANNED_AT_ONCE = 200
 """Number of contexts that a scan yields before other tasks run."""
@@ -133,7 +136,7 @@ class ReplicaOptions:
     """Ticks without a leader after which a member starts an election."""
     heartbeat_ticks: int = 2
     disk_reserve_bytes: int = 0
-    """See `DiskSpace`."""
+    """Free disk space below which new data is refused; 0 for no reserve."""
 
 
 class Replica:
@@ -180,44 +183,44 @@ class Replica:
         self.failure: str | None = None
         """Why the replica has stopped, as a sentence for clients; None while it works."""
         self.write_error: str | None = None
-        """The same for writes alone."""
+        """Why the replica refuses writes, as a sentence for clients; None while it accepts them."""
         self.has_diverged = False
         """Whether its state differs from that of the other replicas."""
         self.is_behind = False
-        """See `note_backlog`."""
+        """Whether new writes are refused because the disk cannot keep up with the log."""
         self.room = DiskRoom(space or DiskSpace(0))
         self.is_partitioned = False
-        """Whether the group is no longer driven, because its log cannot be written or the replica
-        has stopped. It then does not learn what the others commit, nor that another leads."""
+        """Whether this replica has dropped out of Raft, because it has stopped or its log cannot be
+        written. It then learns of no new commits or leaders."""
         self.revision = options.revision
         self.level = level
         self.election_ticks = options.election_ticks
         self.followed: dict[str, list[Any]] = {}
-        """By context, its subscriptions on this node."""
+        """The subscriptions of this node's open streams, by context id."""
         self.used: dict[str, None] = {}
-        """The ids that `context` was asked for since `ContextCache` took them."""
+        """The ids of the contexts that were used since `ContextCache` last checked."""
         self._loop = loop
         self._pace = pace
         self._loaded_bytes = 0
         """Size of the messages that were read for windows since `apply` began."""
         self._appended = 0
-        """Number of the messages that were appended since then."""
+        """Number of messages appended in the current call of `apply`."""
         self._on_work = on_work
         self._on_event = on_event
         self._on_compared = on_compared
         self._proposals = Proposals()
         self.reads = PendingReads(group)
         self._compared: str | None = None
-        """The mark of the `Compare` that was just applied."""
+        """The id of the replica comparison (`Compare`) that was just applied."""
         self.deferred: Sequence[CommittedEntry] = ()
-        """Committed entries that wait, because the first needs a flush and a worker uses the
-        database, for the end of a pause (`ApplyPace`), for `_applying`, or for more of a batch."""
+        """Committed entries that are not applied yet. They wait for a busy database, for the end of
+        a pause (`ApplyPace`), for a command that runs in a thread, or for a batch to fill."""
         self.is_batch_due = False
-        """Whether a follower stops collecting small entries, and applies them together."""
+        """Whether a follower should now apply the small entries that it has been collecting."""
         self._waiting: Command | None = None
-        """The command of the first of them."""
+        """The decoded command of the first entry in `deferred`, if it had to wait."""
         self._applying: asyncio.Task[tuple[Machine, CommandOutcome] | None] | None = None
-        """Applies that command to a copy of the state machine."""
+        """The task that applies a slow command to a copy of the state machine, in a thread."""
         self.ticks = 0
         """Ticks that this replica has received."""
         self.announced = SnapshotAnnouncements(group)
@@ -234,12 +237,15 @@ class Replica:
 
     def propose(self, command: Command) -> Awaitable[CommandResult]:
         """Propose a command. Its result arrives once the entry is durable, committed and applied
-        (H3). A command for a long window, or with a large preamble, first waits until the node's
-        earlier ones are applied: in the log, all later requests of its shard would wait with it.
+        (H3).
+
+        Slow commands, with a long window or large instructions and tools, are proposed one at a
+        time on each node. If they queued in the log instead, they would block all later requests of
+        their shard.
 
         Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
-        does not fit into the room of this task's request, and `Unavailable` if it does not fit
-        on the disk or this replica does not lead.
+        exceeds the current request's storage limit, and `Unavailable` if it does not fit on the
+        disk or this replica does not lead.
         """
         if isinstance(command, ContextWrite) and command.rules.compaction_revision > self.level():
             command = msgspec.structs.replace(command, rules=self.rules_in_force(command.rules))
@@ -280,6 +286,7 @@ class Replica:
             if added > max(0, room):
                 raise StorageLimitExceeded("This write does not fit into the storage limit.")
         queued_bytes = self._proposals.queued_bytes
+        # An empty queue takes a command of any size. Otherwise a large one could never be written.
         if queued_bytes and queued_bytes + len(data) > self.queued_bytes_max:
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
         try:
@@ -287,6 +294,7 @@ class Replica:
         except NotLeader:
             raise self._not_leader() from None
         except ProposalDropped:
+            # Raft also drops proposals during a leadership transfer. The next leader can take them.
             if self.has_peers and self.group.status().transferee:
                 raise self._not_leader() from None
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1) from None
@@ -300,8 +308,9 @@ class Replica:
         return result
 
     def rules_in_force(self, rules: Rules) -> Rules:
-        """Return this node's `rules` with the newest revision that every member has. Proposals and
-        reads use it. Applying an entry never does, because the entry names its own revision."""
+        """Return `rules` limited to the newest revision of the compaction rules that every member
+        supports. This is for proposals and reads. A log entry is always applied with the revision
+        that it names."""
         # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
         revision = max(OLDEST_REVISION, self.level())
         if rules.compaction_revision <= revision:
@@ -363,15 +372,17 @@ class Replica:
             self._on_work(self)
 
     def note_snapshot(self) -> None:
-        """A member has requested a part of the announced snapshot."""
+        """Record that a follower is still fetching the snapshot, so that it is not offered
+        again."""
         self.announced.note_request(self.ticks)
 
     def expect_snapshot(self) -> None:
-        """A snapshot is about to replace this replica."""
+        """Stop running Raft for this replica, because a snapshot is about to replace it."""
         self.is_installing = True
 
     def note_role(self, role: int) -> None:
-        """Raft reports this replica's new role."""
+        """Handle a change of this replica's Raft role. If it no longer leads, its pending writes
+        start to time out."""
         if role != Role.LEADER:
             self._proposals.outlive(self.ticks)
 
@@ -406,8 +417,9 @@ class Replica:
             self.flusher.note_changes(now)
 
     def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:
-        """Whether these entries can wait for the next tick with the `deferred` ones, because nobody
-        waits for them. Only appends do: local reads must not show what was erased (H8)."""
+        """Whether a follower may put off these entries until its next tick, because no request
+        waits for them. Only small appends qualify, so that local reads never show erased data
+        (H8)."""
         is_awaited = self.group.is_leader or self.awaits_commits or self.reads or self._waiting
         return (
             not (is_awaited or self.is_batch_due)
@@ -419,7 +431,9 @@ class Replica:
         )
 
     def _apply_command(self, index: int, term: int, data: bytes, proposal: Proposal | None) -> bool:
-        """Returns False, with nothing changed, if the command must wait."""
+        """Apply one committed command, and complete its write if this replica proposed it. Returns
+        False, without changing the state, if the command must wait."""
+        # With another term, a later leader has replaced the proposed entry at this index (P13).
         is_own = proposal is not None and proposal.term == term
         command = self._waiting or (proposal.command if proposal and is_own else self._decode(data))
         reads_rows = needs_stored_rows(command, self.machine)
@@ -428,6 +442,7 @@ class Replica:
             return False
         copied = None if self._applying is None else self._applying.result()
         self._applying = self._waiting = None
+        # This replica's own commands were charged when it proposed them.
         if not is_own:
             self.room.charge(command, len(data))
         if reads_rows:
@@ -470,7 +485,8 @@ class Replica:
         return True
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
-        """Begins `_applying` if the command would hold the event loop."""
+        """Whether a command cannot be applied yet. If it would block the event loop for long, this
+        starts the work in the background."""
         if self._pace is not None:
             after = self._pace.pauses_after
             is_small = type(command) is AppendMessages and len(command.messages) <= APPENDED_MAX
@@ -497,8 +513,9 @@ class Replica:
     async def _apply_to_copy(
         self, index: int, command: WindowCommand
     ) -> tuple[Machine, CommandOutcome] | None:
-        """None after any error. The command is then applied as usual, and meets it again. The task
-        is never cancelled: the database must stay open for its thread."""
+        """Apply a command to a copy of the state machine, in a thread. Returns None after any
+        error, so that the command is applied again on the event loop. Never cancel this task,
+        because the database must stay open for its thread."""
         try:
             return await self.on_copy(
                 command.context_id,
@@ -534,7 +551,8 @@ class Replica:
         self.is_behind = is_behind
 
     def owed_bytes(self) -> int:
-        """The disk space that the commands so far may still take."""
+        """Estimate the disk space that the accepted commands will still take once they are fully
+        stored."""
         if not self._proposals:
             self.room.drop_claims(kept=self.machine.uploads)
         unstored = self.queued_bytes + self.machine.changes.pending_bytes
@@ -564,8 +582,8 @@ class Replica:
 
     @contextmanager
     def guarding(self) -> Iterator[None]:
-        """Wraps calls of the group outside the engine's turns. A defect stops only this replica.
-        Raises `Unavailable` then."""
+        """Guard calls to the Raft group from outside the engine's loop. If raft-rs panics, this
+        stops only this replica and raises `Unavailable`."""
         try:
             yield
         except ReplicaPanicked as error:
@@ -587,8 +605,8 @@ class Replica:
 
     @property
     def leads(self) -> bool:
-        """Whether this replica works and leads its group. A group that ended by a defect raises if
-        asked."""
+        """Whether this replica works and is the leader. Unlike `group.is_leader`, this does not
+        raise after a panic in raft-rs."""
         is_partitioned = self.is_partitioned and not self.is_only_voter
         return (
             self.failure is None
@@ -599,7 +617,7 @@ class Replica:
 
     @property
     def log_bytes(self) -> int:
-        """Size of its log in memory; 0 if its group has ended by a defect."""
+        """Size of the replica's Raft log in memory; 0 after a panic in raft-rs."""
         return 0 if self.group.poisoned else self.group.log_bytes
 
     @property
@@ -646,8 +664,8 @@ class Replica:
         return context
 
     async def load_window(self, context_id: str) -> None:
-        """Read the items of a long window in steps. Call this directly before work on all of them.
-        Raises `RowsGone`."""
+        """Load a whole window into memory in steps, letting other requests run in between. Call
+        this right before work that needs all its items. Raises `RowsGone`."""
         load = WindowLoad()
         while (context := self.context(context_id)) is not None and not load.step(context):
             await next_slice()
@@ -655,9 +673,9 @@ class Replica:
     async def on_copy(
         self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
     ) -> Result:
-        """The result of a job that gets a copy of the state machine with this context. It runs in a
-        thread if it `is_long`, or the context is. Raises as `Flusher.stored`, and what the job
-        raises."""
+        """Run `job` on a copy of the state machine that holds this context, and return its result.
+        It runs in a thread if `is_long` is set or the history is long. Raises `Unavailable`, and
+        the job's own errors."""
         context = self.context(context_id)
         is_long |= context is not None and has_long_history(context.meta)
         async with (
@@ -670,8 +688,8 @@ class Replica:
             return await asyncio.to_thread(work) if is_long else work()
 
     async def scan(self) -> AsyncIterator[Context | ContextRow]:
-        """Each context at least once: from memory, or else its row. Other tasks run in between.
-        Raises `StorageError`."""
+        """Yield every context of the shard at least once, as an object if it is loaded and
+        otherwise as its database row. Other tasks run in between. Raises `StorageError`."""
         # Memory before disk: a context without a row is still in memory at its turn, and one that
         # was evicted by then has a row.
         contexts = self.machine.contexts
@@ -689,8 +707,8 @@ class Replica:
             await asyncio.sleep(0)
 
     def totals(self, prefixes: Sequence[str]) -> list[Totals]:
-        """The totals of the contexts whose ids begin with each prefix, as of `applied_index`. Only
-        the first call with a prefix reads all its contexts. Raises `StorageError`."""
+        """Count the contexts, messages and bytes under each id prefix, including unflushed changes.
+        Only the first call with a prefix reads all its contexts. Raises `StorageError`."""
         stored, changes = self.store.totals.stored(prefixes), self.machine.changes
         sizes = (
             (each.ordinal, each.id, each.meta.last_seq, each.size_bytes)
@@ -703,8 +721,8 @@ class Replica:
         ]
 
     def rows(self, ordinal: int) -> Rows:
-        """Reads the stored messages of a context. That raises `RowsGone` once the replica has
-        stopped or a snapshot has replaced it."""
+        """Return a function that reads the stored messages of the context with this internal
+        number. It raises `RowsGone` once the replica has stopped or a snapshot has replaced it."""
         return partial(self._read_rows, ordinal)
 
     def _read_rows(self, ordinal: int, ranges: list[Range]) -> list[BodyInfoRow]:

@@ -71,7 +71,8 @@ class ReplicaStore:
         self.engine: Engine | None = None
         self.space = DiskSpace(options.disk_reserve_bytes)
         self.quarantined: dict[int, list[str]] = {}
-        """By shard: the paths of its databases in quarantine."""
+        """The paths of corrupt replicas' databases, by shard. They are kept until the replica is
+        replaced."""
         self._releasing = asyncio.Lock()
         self._options = options
         self.pace = ApplyPace(loop)
@@ -86,7 +87,8 @@ class ReplicaStore:
     # --- life ---------------------------------------------------------------------------------
 
     def logged_ms(self) -> int:
-        """The newest time that a replica has applied, in Unix milliseconds; 0 without any."""
+        """Return the newest timestamp in any applied command, in Unix milliseconds; 0 if there is
+        none."""
         return max((replica.machine.clock_ms for replica in self.shards.all()), default=0)
 
     def open_log(self, now_ms: int) -> LogStore:
@@ -135,7 +137,8 @@ class ReplicaStore:
             raise StorageFailed(self.directory.path, "start", what)
 
     def remove_leftovers(self, recovered: dict[int, RecoveredShard]) -> None:
-        """Remove state files that the log does not name, unless a corrupt log named them."""
+        """Remove the state files that the log does not refer to. After a corrupt log they are
+        quarantined instead, because they may be the last copy."""
         directory = self.directory
         kept = [directory.state_path(shard, found.generation) for shard, found in recovered.items()]
         self.quarantined = {}
@@ -189,7 +192,8 @@ class ReplicaStore:
         return self.engine
 
     async def next_batch(self, timeout_s: float) -> None:
-        """See `LogWriter.next_batch`. Returns at once while the engine is missing."""
+        """Wait at most `timeout_s` for a batch of log writes whose fsync a new command can share.
+        Returns at once if the engine is not running."""
         if self.engine is not None:
             await self.engine.writer.next_batch(timeout_s)
 
@@ -201,7 +205,7 @@ class ReplicaStore:
 
     @property
     def cluster_id(self) -> str:
-        """The cluster of the log; empty while there is no log."""
+        """The cluster id that is recorded in the log; empty while the log is closed."""
         return self.log.notes.identity.cluster_id if self.log is not None else ""
 
     @property
@@ -298,6 +302,7 @@ class ReplicaStore:
         path = self.directory.state_path(shard, generation)
         await self._worker.run(lambda: self.directory.create_state(shard, path, b"", 0))
         hard_state = HardState(0, 0, 0)
+        # The empty job after this change returns once the change is durable.
         engine.with_log(lambda log: log.install(shard, replica_id, generation, hard_state, 0, 0))
         await engine.log_job(lambda log: None)
         if engine.is_failed:
@@ -364,6 +369,7 @@ class ReplicaStore:
     async def _close_store(self, replica: Replica) -> None:
         """Close a replica's database after pending maintenance jobs."""
         async with replica.flusher.lock:
+            # The worker runs jobs in order, so an empty job waits for all earlier ones.
             await self._worker.run(lambda: None)
             with suppress(StorageCorrupt):  # it is removed, or checked when it is opened
                 replica.store.close()
@@ -371,8 +377,8 @@ class ReplicaStore:
     # --- snapshots ----------------------------------------------------------------------------
 
     async def take_snapshot(self, shard: int) -> Snapshot:
-        """Copy a shard's state. The caller discards the copy. The next start removes forgotten
-        ones."""
+        """Copy a shard's state to a snapshot file, which the caller must discard. Leftover
+        snapshots are removed at the next start."""
         replica = self.shards.replica(shard)
         path = self.directory.state_path(shard, f"snapshot-{self._random_bytes(4).hex()}")
         await replica.flusher.stored()
@@ -384,11 +390,11 @@ class ReplicaStore:
         return IncomingSnapshot(manifest, path, self.directory.state_options)
 
     async def install_snapshot(self, incoming: IncomingSnapshot, replica_id: int) -> None:
-        """Replace this node's replica of a shard by a received snapshot, as replica `replica_id`.
-        One row of the log switches (P6).
+        """Replace this node's replica of a shard with a fully received snapshot, as replica
+        `replica_id`. The switch is atomic, because it changes a single row of the log (P6).
 
-        `incoming` has all its chunks. Raises `SnapshotRefused`, with nothing changed, if the
-        content differs from the manifest or is older than the replica's state.
+        Raises `SnapshotRefused`, with nothing changed, if the content differs from the manifest or
+        is older than the replica's state.
         """
         engine, manifest = self.running_engine(), incoming.manifest
         await self._worker.run(incoming.finish)

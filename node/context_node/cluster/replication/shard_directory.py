@@ -26,8 +26,8 @@ class ShardDirectory:
         self.closed_reason = reason
 
     def replica_for(self, context_id: str) -> Replica:
-        """The replica that holds a context. Raises `Unavailable` like `replica`, and while a
-        backup is being restored."""
+        """Return the replica that holds a context. Raises `Unavailable` if this node has none, is
+        not serving, or is restoring a backup."""
         replica = self.replica(shard_for(context_id, self.count))
         replica.machine.check_serves()
         return replica
@@ -44,7 +44,8 @@ class ShardDirectory:
         return replica
 
     async def current(self, shard: int) -> Replica:
-        """As `replica`, once it has applied all acknowledged writes (H5)."""
+        """Return a shard's replica once it has applied all acknowledged writes (H5). Raises
+        `Unavailable`."""
         replica = self.replica(shard)
         await replica.read_barrier()
         return replica

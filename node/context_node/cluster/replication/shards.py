@@ -11,9 +11,8 @@ SYSTEM_SHARD = 65_535
 NOT_LED = "This node does not lead that shard now; try again shortly."
 
 NODE_SHIFT = 40
-"""Position of the node number in a replica id; the bits below are random. A node number is never
-given to another store. The id therefore shows where the replica is, and never returns on another
-disk."""
+"""Bit position of the node number in a replica id; the lower bits are random. Node numbers are
+never reused, so an id shows where its replica is and never reappears on another disk."""
 
 
 def replica_id_on(node: int, random_bytes: bytes) -> int:

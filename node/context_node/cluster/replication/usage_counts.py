@@ -1,5 +1,5 @@
-"""Counts the charges of the ledger for the metrics. Only the leader counts one, so the values of
-the nodes add up."""
+"""Counts model calls and their tokens for the metrics. Only the leader counts a call, so the nodes'
+values can be summed."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
@@ -10,13 +10,13 @@ from context_node.state.api.usage import OTHER_MODELS
 from context_node.state.shard.ledger import Charge
 
 SERIES_MAX = 200
-"""Number of combinations of model, key and purpose. Further ones have the labels `other`."""
+"""Maximum number of label combinations (model, key and purpose). Any more are labelled `other`."""
 
 _COUNTS: dict[tuple[str, str, str], Counter[str]] = {}
 
 
 def count_charge(charge: Charge) -> None:
-    """Count one that this process has proposed."""
+    """Add a usage record that this node has proposed to the counters of model calls and tokens."""
     usage, labels = charge.usage, (charge.usage.model, charge.payer.key_id, charge.purpose)
     if labels not in _COUNTS and len(_COUNTS) >= SERIES_MAX:
         labels = OTHER_MODELS, OTHER_MODELS, charge.purpose
@@ -31,7 +31,8 @@ def count_charge(charge: Charge) -> None:
 
 
 def usage_metrics(key_label: Callable[[str], str]) -> Iterator[Metric]:
-    """What this process has counted. `key_label` gives the label for the id of a key."""
+    """Yield the metrics of model calls and tokens. `key_label` maps an API key's id to its
+    label."""
     names = ["model", "key", "purpose"]
     calls = CounterMetricFamily(
         "contextstore_model_calls",

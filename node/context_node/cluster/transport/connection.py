@@ -38,9 +38,10 @@ from context_node.cluster.transport.handshake import (
 logger = logging.getLogger("contextstore.transport")
 
 TURN_BYTES = 1 << 20
-"""Bytes after which a turn of the event loop stops writing; other frames wait for the next turn."""
+"""Bytes after which a connection stops writing until the next event loop iteration."""
 READ_BYTES = 2 * TURN_BYTES
-"""Bytes after which reading pauses for a turn. uvloop would read 8 MB from each socket in one."""
+"""Bytes after which a connection stops reading until the next event loop iteration. Otherwise
+uvloop would read 8 MB from each socket at once."""
 
 
 class PeerConnection(asyncio.Protocol):
@@ -75,7 +76,8 @@ class PeerConnection(asyncio.Protocol):
         self.has_secret_mismatch = False
         """Whether the handshake failed because the peer did not prove the secret."""
         self.is_retired = False
-        """See `retire`."""
+        """Whether a newer connection has replaced this one, which closes once its requests are
+        answered."""
         self.handling = 0
         """Number of the peer's requests that are being handled."""
         self._handshake = handshake
@@ -96,7 +98,7 @@ class PeerConnection(asyncio.Protocol):
         self._is_paused = False
         self._has_heard = False
         self._read_bytes = 0
-        """Since reading last paused."""
+        """Bytes received since reading last paused."""
         # Counts ticks instead of time: after a stall of this process, the peer would seem to have
         # been silent.
         self._tick_s = limits.keepalive_s / 2
@@ -104,8 +106,8 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def roots(self) -> tuple[bytes, ...]:
-        """The keys of the secrets that the peer may prove. Only the proven one, once `peer` is
-        set."""
+        """The keys derived from the cluster secrets that this connection accepts. After the
+        handshake, only the key that the peer has used."""
         return self._handshake.roots
 
     # --- sending ------------------------------------------------------------------------------
@@ -176,6 +178,7 @@ class PeerConnection(asyncio.Protocol):
             items: list[Item] = []
             for item, pending in taken:
                 if pending is not None:
+                    # The request has already failed as not sent, so the peer must never see it.
                     if pending.response.done():
                         continue
                     pending.is_written = True
@@ -205,6 +208,7 @@ class PeerConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        # The dial was abandoned before its socket arrived.
         if self.lost.done():
             self._transport.abort()
             return
@@ -338,7 +342,7 @@ class PeerConnection(asyncio.Protocol):
         return True
 
     def end_request(self) -> None:
-        """The handling of a request has ended."""
+        """Record that one of the peer's requests has been handled."""
         self.handling -= 1
 
     def retire(self) -> None:

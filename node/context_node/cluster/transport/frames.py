@@ -29,13 +29,13 @@ CHARGE_BYTES_MIN = 512
 too."""
 
 WRITE_HIGH_BYTES = 256 * 1024
-"""Unsent bytes in the socket's buffer above which items wait in the lanes, where control items can
-overtake bulk items. Also the size at which a frame takes no more items."""
+"""When the socket's buffer holds more than this, outgoing items stay queued, where urgent items can
+overtake bulk data. It is also the size at which a frame takes no more items."""
 
 WRITE_LOW_BYTES = 64 * 1024
 
 PART_BYTES = 1 << 20
-"""Size of the parts of a larger bulk item."""
+"""A bulk payload above this size is sent in parts of this size."""
 
 
 class PeerUnavailable(Exception):
@@ -108,7 +108,8 @@ class TransportCounters:
     bytes_in: int = 0
     """Bytes on the wire, including handshakes."""
     dropped: int = 0
-    """Items that found no connection or a full queue."""
+    """Number of messages, requests and responses dropped for lack of a connection or of queue
+    space."""
     handshakes_refused: int = 0
     """Handshakes that this node refused, and those that peers refused."""
     bad_frames: int = 0
@@ -127,7 +128,7 @@ class Kind(IntEnum):
 
 
 Item = tuple[int, int, bytes]
-"""Kind, number and payload."""
+"""One message, request or response in a frame: (kind, request number, payload)."""
 
 _KINDS = frozenset(map(int, Kind)) - {Kind.PART}
 _encode = msgspec.msgpack.Encoder().encode
@@ -219,7 +220,8 @@ class FrameReader:
         self._buffer += view[at:]
 
     def _joined(self, items: list[Item]) -> list[Item]:
-        """Take a frame that begins with a part. Returns the whole item after its last part."""
+        """Collect one part of a large payload. Returns the reassembled item after the last part,
+        and an empty list before."""
         self._parts.append(items[0][2])
         if (size := sum(map(len, self._parts))) > self._payload_bytes_max or not items[0][2]:
             raise BadFrame(f"invalid length of {size} bytes")
@@ -230,7 +232,7 @@ class FrameReader:
 
 
 class PendingRequest:
-    """A request without a response. Once its future is done, it is no longer sent."""
+    """A request that awaits its response. If it fails while still queued, it is never sent."""
 
     __slots__ = ("is_written", "response")
 
@@ -245,11 +247,12 @@ class PendingRequest:
 
 
 Outgoing = tuple[Item, PendingRequest | None]
-"""An item that waits to be written, and its request if it is one."""
+"""A queued outgoing item, with its `PendingRequest` if the item is a request."""
 
 
 class Lanes:
-    """Items that wait to be written: control before bulk. Both share one size limit."""
+    """A connection's two send queues: control items go before bulk data. They share one size
+    limit."""
 
     def __init__(self, bytes_max: int) -> None:
         self._control: deque[Outgoing] = deque()

@@ -38,13 +38,13 @@ class PeerIdentity:
     """The identity of a node. Raises `ValueError` for values that do not fit into a handshake."""
 
     cluster_id: str
-    """In hex; empty if the node is in no cluster."""
+    """The id of the node's cluster, in hex; empty if it is in no cluster."""
     node: int
-    """In [0, 2**24); 0 if the node is in no cluster."""
+    """The node's number, in [0, 2**24); 0 if it is in no cluster."""
     store: str
     """The UUID of its data directory, in hex."""
     name: str
-    """For people."""
+    """The node's human-readable name."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.node < NODE_NUMBERS:
@@ -80,8 +80,8 @@ class Session:
 
 
 class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """`expects`: the store that the dialer wants to reach; empty for any, and in the listener's
-    hello."""
+    """Each side's first handshake message. `expects` is the UUID of the data directory that the
+    dialer wants to reach. It is empty if any will do, and in the listener's hello."""
 
     cluster_id: _Name
     node: Annotated[int, msgspec.Meta(ge=0, lt=NODE_NUMBERS)]
@@ -105,14 +105,14 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 ROOT = b"ctxp root"
-"""Purpose from which the keys of all handshake MACs are derived."""
+"""The label with which the handshake's MAC key is derived from a cluster secret."""
 
 
 class Handshake:
     """One side of a handshake.
 
-    `roots`: keys of the accepted secrets; a dialer has one. `expects`: None for a listener; for a
-    dialer the store that it wants to reach, or empty for any.
+    `roots` are the keys derived from the accepted secrets; a dialer has only one. `expects` is None
+    for a listener. For a dialer, it is the UUID of the data directory to reach, or empty for any.
     """
 
     def __init__(
@@ -120,7 +120,8 @@ class Handshake:
     ) -> None:
         self._me = me
         self.roots = roots
-        """Only the proven one, once the peer has sent its proof."""
+        """The keys derived from the accepted secrets. Once the peer has authenticated, only the key
+        that it used."""
         self._nonce = nonce
         self._expects = expects
         self._peer: PeerIdentity | None = None
@@ -181,12 +182,12 @@ class Handshake:
         return _Hello(me.cluster_id, me.node, me.store, me.name, self._nonce, self._expects or "")
 
     def _rejection(self, reason: str) -> HandshakeRefused:
-        """For a peer that proved the secret. It receives the reason."""
+        """Build the error that refuses an authenticated peer and tells it the reason."""
         return HandshakeRefused(reason, self._say(_Refused(reason), self._label_out()))
 
     def _anonymous_rejection(self, reason: str) -> HandshakeRefused:
-        """For a peer that did not prove the secret. It does not receive the reason. A dialer sends
-        no response."""
+        """Build the error that refuses an unauthenticated peer without telling it the reason. A
+        dialer sends no response at all."""
         body = _encode(_Refused("refused"))
         return HandshakeRefused(
             reason, _header(body) + body + _NO_PROOF if self._expects is None else b""

@@ -39,7 +39,7 @@ RequestHandler = Callable[[PeerIdentity, bytes], Awaitable[bytes]]
 
 
 class _SecretMismatch(PeerUnavailable):
-    """The peer does not know the secret of this dial."""
+    """The peer does not know the cluster secret that this connection attempt used."""
 
 
 class _Silent(PeerUnavailable):
@@ -51,9 +51,10 @@ class Absence(NamedTuple):
 
     why: str = ""
     is_silent: bool = False
-    """Whether its machine responded, but the node did not: its process stands still."""
+    """Whether the node's machine responded but the node did not, which means that its process is
+    stalled."""
     has_secret_mismatch: bool = False
-    """Whether it did not prove the cluster's secret."""
+    """Whether the node failed to prove that it knows the cluster's secret."""
 
 
 @dataclass(slots=True, eq=False)
@@ -68,9 +69,9 @@ class _Link:
     connection: PeerConnection | None = None
     """The newest established connection."""
     retired: PeerConnection | None = None
-    """The connection before it, which may still receive responses."""
+    """The previous connection, which may still receive responses."""
     absence: Absence = field(default_factory=Absence)
-    """Why there was no connection the last time."""
+    """Why the connection to this peer last failed."""
     outdated: "asyncio.Future[None]" = field(
         default_factory=lambda: asyncio.get_running_loop().create_future()
     )
@@ -164,7 +165,7 @@ class Transport:
         return self._connection(node) is not None
 
     def absence(self, node: int) -> Absence:
-        """Why the node was not connected the last time."""
+        """Return why the connection to a node last failed."""
         link = self._links.get(node)
         return Absence() if link is None else link.absence
 
@@ -267,8 +268,8 @@ class Transport:
             retry += 1
 
     async def _hold(self, link: _Link, connection: PeerConnection) -> PeerConnection:
-        """Return the link's connection when it is lost. If there is a newer secret, a new
-        connection replaces the old one before that one closes, so that no message is lost."""
+        """Wait until the connection to a peer is lost, and return it. When the secret is rotated, a
+        new connection takes over before the old one closes, so that no message is lost."""
         while True:
             # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.
             await asyncio.wait(
@@ -300,7 +301,8 @@ class Transport:
         return await self._dial_by(oldest, host, port, store)
 
     async def _dial_by(self, root: bytes, host: str, port: int, store: str) -> PeerConnection:
-        """Connect and finish the handshake with the secret of `root`. Raises `PeerUnavailable`."""
+        """Connect and authenticate with `root`, the key of one cluster secret. Raises
+        `PeerUnavailable`."""
         if self._is_closing:
             raise PeerUnavailable("this node is closing its connections")
         connection = self._new_connection((root,), store)
@@ -376,8 +378,8 @@ class Transport:
         return connection
 
     def _compare_secrets(self, connection: PeerConnection) -> None:
-        """Another node has dialed this one. If it used a different secret than the connection to
-        it, replace that connection."""
+        """Renew the outgoing connection to a peer if its incoming connection uses a different
+        secret, because the peer may have learned the newest one."""
         link = self._links.get(connection.peer.node) if connection.peer is not None else None
         if (
             link is not None

@@ -22,14 +22,15 @@ NEWEST: Final = "SELECT coalesce(max(number), 0) FROM audit WHERE number>0"
 
 OWN: Final = range(1, 2**63 - 1)
 RESTORED: Final = range(1 - EVENTS_MAX, 1)
-"""The numbers of a group's own events, and of those from a restore."""
+"""The range of numbers for audit events restored from a backup. The shard's own events use
+`OWN`."""
 
 _encode = record_encoder(AuditEvent)
 _decode = msgspec.msgpack.Decoder(AuditEvent).decode
 
 
 class NumberedEvent(NamedTuple):
-    """An event with its position in its group."""
+    """An audit event with its sequence number in its shard."""
 
     number: int
     event: AuditEvent
@@ -56,7 +57,8 @@ def _put(connection: apsw.Connection, events: Sequence[AuditEvent], first: int) 
 
 
 def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
-    """The query for the events with these `numbers`, from number `first` on."""
+    """Build the query for the audit events in the range `numbers`, ascending from number
+    `first`."""
     selected = "SELECT number, event FROM audit WHERE number>=? AND number<?"
     return f"{selected} ORDER BY number LIMIT ?", (max(first, numbers.start), numbers.stop, limit)
 
@@ -64,8 +66,8 @@ def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
 def newest_first(
     wanted: AuditFilter, before: tuple[int, int], limit: int, numbers: range, *, is_in_order: bool
 ) -> Statement:
-    """The query for the selected events with these `numbers` whose (time, number) is below
-    `before`. `is_in_order`: whether their times rise with their numbers, which saves sorting."""
+    """Build the query for the matching audit events in the range `numbers` whose (time, number) is
+    below `before`. Pass `is_in_order` if times rise with numbers, which saves sorting."""
     where = ["number>=?", "number<?", "(at, number)<(?, ?)", "at>=?", "substr(prefix, 1, ?)=?"]
     values: list[Any] = [numbers.start, numbers.stop, *before, wanted.since_ms]
     values += [len(wanted.prefix), wanted.prefix]
@@ -84,5 +86,5 @@ def newest_first(
 
 
 def read_events(rows: Iterable[Sequence[Any]]) -> list[NumberedEvent]:
-    """The result of one of the queries."""
+    """Decode the rows of an `oldest_first` or `newest_first` query."""
     return [NumberedEvent(number, _decode(data)) for number, data in rows]

@@ -12,19 +12,21 @@ UpdatePosition = tuple[int, str]
 
 
 class KeySlice(NamedTuple):
-    """The keys of the contexts up to the ordinal `last`."""
+    """Describes a batch of idempotency keys: the internal number of its last context, and the time
+    of its oldest key."""
 
     last: int
     oldest_at_ms: int
 
 
 def has_own_retention(store: StateStore) -> bool:
-    """Whether any context expires by a retention of its own."""
+    """Whether any context has its own retention setting."""
     return bool(store.query("SELECT 1 FROM contexts WHERE expires_at IS NOT NULL LIMIT 1"))
 
 
 def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) -> list[ContextRow]:
-    """The first contexts whose own retention and whose hold have ended."""
+    """Return up to `limit` contexts whose own retention period has ended. None expires until
+    `HOLD_MS` after `held_at_ms`, or until its retention period after it if that is shorter."""
     where = "expires_at<=?1 AND ?2+min(expires_at-updated_at, ?3)<=?1 ORDER BY expires_at LIMIT ?4"
     rows = store.query(f"{CONTEXTS} WHERE {where}", (now_ms, held_at_ms, HOLD_MS, limit))
     return [ContextRow(*row) for row in rows]
@@ -40,7 +42,8 @@ def idle_contexts(
 
 
 def next_keys(store: StateStore, first: int, limit: int) -> KeySlice | None:
-    """About `limit` keys of whole contexts, from the ordinal `first` on; None without any."""
+    """Describe the next batch of about `limit` idempotency keys, starting at the context with the
+    internal number `first`. A context's keys are never split. Returns None if there are no more."""
     ordinals = "SELECT ordinal FROM keys WHERE ordinal>=?1 ORDER BY ordinal LIMIT ?2"
     ((last, oldest_at_ms),) = store.query(
         "SELECT max(ordinal), min(at) FROM keys"

@@ -67,18 +67,19 @@ class StoredFiles:
         return rows[0][0] if rows else None
 
     def next_object(self, after: bytes, last: bytes) -> tuple[bytes, int] | None:
-        """(digest, size in bytes) of the first file in (after, last] with holder and object."""
+        """Return (digest, size in bytes) of the first file with a digest in (after, last] that is
+        in use and in object storage."""
         rows = self._query(_NEXT_OBJECT, (after, last))
         return (rows[0][0], decode_held(rows[0][1]).size_bytes) if rows else None
 
     def to_move(self, limit: int) -> list[tuple[bytes, int]]:
-        """(digest, size in bytes) of files with a holder and without an object."""
+        """Return (digest, size in bytes) of files that are in use and not yet in object storage."""
         rows = self._query(_TO_MOVE, (limit,))
         return [(digest, decode_held(record).size_bytes) for digest, record in rows]
 
 
 class Swept(NamedTuple):
-    """The result of `sweep`."""
+    """The result of one step of deleting unused file contents."""
 
     has_more: bool
     objects: list[str]
@@ -86,8 +87,8 @@ class Swept(NamedTuple):
 
 
 def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
-    """Write changes, and let the `purged` ordinals release their files. Returns the names of the
-    objects that were replaced."""
+    """Write changes to files, and release the files of the `purged` contexts. Returns the names of
+    the replaced objects in object storage."""
     many, replaced = connection.executemany, []
     many(
         "INSERT OR IGNORE INTO file_chunks VALUES(?,?,?)",
@@ -118,8 +119,8 @@ def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[in
 
 
 def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
-    """Delete about `rows_max` rows of contents without a holder, and of chunks that an object has
-    replaced. Contents of uploads stay."""
+    """Delete about `rows_max` rows of files that no context uses or that have moved to object
+    storage. Unfinished uploads are kept."""
     machine = machine_record(read_applied(connection).machine)
     uploaded = {digest for upload in machine.uploads.values() for digest in upload.chunks}
     execute, left, objects = connection.execute, rows_max, []
@@ -135,6 +136,7 @@ def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
         if not is_held or execute(OBJECT, (digest,)).get:
             execute(_DELETE_CHUNKS, (digest, left))
             left -= connection.changes()
+        # If the budget ran out, chunks may remain, so the digest stays pending.
         if left > 0:
             execute("DELETE FROM pending_file_deletions WHERE digest=?", (digest,))
             left -= 1

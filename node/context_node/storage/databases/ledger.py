@@ -1,6 +1,7 @@
-"""The ledger of usage in a state database: one row for each day, tenant, key, model and purpose.
+"""The token usage in a state database: one row for each day, tenant, API key, model and purpose.
 
-Invariant: the rows depend on the order of the charges, but not on how flushes divide them.
+Invariant: the rows depend on the order of the usage records, but not on how they are divided among
+flushes.
 """
 
 from collections.abc import Sequence
@@ -12,7 +13,7 @@ from context_node.state.api.usage import MODELS_MAX, OTHER_MODELS
 from context_node.state.shard.ledger import DAY_MS, Charge
 
 DAYS_MAX: Final = 400
-"""Number of the newest days with usage that are kept."""
+"""Number of days for which token usage is kept. Days without usage do not count."""
 
 _KEY: Final = "day, prefix, key_id, model, purpose"
 _COUNTS: Final = ("calls", "input", "output", "cache_read", "cache_write", "reasoning", "left_out")
@@ -39,7 +40,8 @@ _FORGET: Final = """DELETE FROM usage WHERE day<(WITH RECURSIVE days(day) AS (
 
 
 def add_charges(connection: apsw.Connection, charges: Sequence[Charge]) -> None:
-    """A key has `MODELS_MAX` models on one day, and its further ones are summed as one."""
+    """Add token usage to the daily sums. Each API key gets rows for `MODELS_MAX` models a day, and
+    any further models are summed together."""
     models: dict[tuple[int, str, str], set[Any]] = {}
     rows = []
     for each in charges:
@@ -55,8 +57,8 @@ def add_charges(connection: apsw.Connection, charges: Sequence[Charge]) -> None:
 
 
 def sums_by(column: str, first_day: int, prefix: str) -> tuple[str, Sequence[Any]]:
-    """The query for each value of a column with its counts, from a day since 1970 on, for the
-    tenants whose prefixes begin with `prefix`."""
+    """Build the query that sums token usage by `column`, for the tenants under `prefix`, from
+    `first_day` on (in days since 1970)."""
     sums = ", ".join(f"total({name})" for name in _COUNTS)  # `sum` would raise at an overflow.
     wanted = "day>=? AND substr(prefix, 1, ?)=?"
     statement = f"SELECT {column}, {sums} FROM usage WHERE {wanted} GROUP BY 1"

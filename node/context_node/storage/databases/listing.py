@@ -1,15 +1,15 @@
 """Lists the stored contexts of a shard, and counts those under an id prefix.
 
-A list uses the index `listings` wherever that reads less. The index has the contexts of each term
-by last message. So a page in that order reads only its own entries, however many contexts the shard
-or the term has. With several terms the query follows the rarest, and looks up the others.
+A *term* is a number that stands for something to filter by, such as a metadata value or an id
+prefix. The index `listings` has each term's contexts in the order of their last message. So a page
+in that order reads only its own entries, however large the shard is. With several terms, the query
+scans the rarest and looks up the others.
 
 Invariant: a page begins strictly after `after`, so that no context is repeated, and none is skipped
 unless it moved. SQLite compares text as UTF-8 bytes. That is the order of code points, as in
 Python.
 
-The contexts, messages and bytes under a prefix are counted without a scan for each question. The
-first question about a prefix sums its rows. After that, each flush adds its growth. The sums are
+The totals of a prefix are summed from its rows once, and then updated by each flush. They are kept
 only in memory, so they cannot differ from the rows after a crash or a snapshot.
 """
 
@@ -24,8 +24,8 @@ from context_node.state.shard.index_terms import EVERY, indexed_prefixes, prefix
 from context_node.state.shard.list_filter import ListFilter, Position
 
 SORTED_MAX: Final = 256
-"""Number of contexts below which a query sorts them, instead of searching another order for
-them."""
+"""If fewer contexts than this match a filter, a query sorts them instead of scanning an index in
+the requested order."""
 
 _BATCH_MAX: Final = 4_096
 _TIMES: Final = {"-updated_at": "c.updated_at", "-last_message_at": "c.last_message_at"}
@@ -42,10 +42,11 @@ _HAS_TERM: Final = (
 _LATEST: Final = 2**63 - 1
 
 Size = tuple[int, str, int, int]
-"""(ordinal, id, messages, bytes) of a context."""
+"""A context's (internal number, id, number of messages, size in bytes)."""
 
 PREFIXES_MAX: Final = 100_000
-"""Number of prefixes at which all sums are forgotten. Those of deleted keys would stay for ever."""
+"""Number of cached prefix totals at which the cache is cleared. Otherwise the totals for deleted
+API keys would stay forever."""
 
 _SUM: Final = (
     "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
@@ -59,7 +60,8 @@ _SIZES: Final = (
 
 
 class _Scan(NamedTuple):
-    """The rows that a query goes through, as `c`, and its conditions with their values."""
+    """The FROM clause of a list query, with the alias `c`, and its WHERE conditions with their
+    values."""
 
     source: str
     conditions: list[str]
@@ -67,7 +69,7 @@ class _Scan(NamedTuple):
 
 
 class Listings:
-    """The lists of one state database. `query` returns the rows of a statement."""
+    """Lists the contexts in one state database. `query` runs a statement and returns its rows."""
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
@@ -75,9 +77,10 @@ class Listings:
     def streams(
         self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
-        """The positions after `after` of the contexts with all `terms` and with the prefix and a
-        status of `wanted`. Each stream ascends, and reads `batch` rows at first. Later rows
-        show the flushes since then."""
+        """Return sorted iterators, for the caller to merge, over the list positions of the matching
+        contexts after `after`. A context must have all index `terms`, and the prefix and a status
+        of `wanted`. Each iterator reads `batch` rows at first, so its later rows may reflect newer
+        writes."""
         if wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
             scans = [scan for scan in found if scan is not None]
@@ -93,7 +96,8 @@ class Listings:
         after: Position | None,
         batch: int,
     ) -> _Scan | None:
-        """None if there is no such context."""
+        """Plan the query for a list ordered by last message. Returns None if it is clear that no
+        context matches."""
         prefixes = indexed_prefixes(wanted.prefix)[-1:]
         choices = [*terms, *map(prefix_term, prefixes)] or [EVERY]
         has_own_term = not wanted.prefix or prefixes == [wanted.prefix]
@@ -102,6 +106,8 @@ class Listings:
         term, count = self._rarest(choices, [status], -after[0] if after else _LATEST, batch)
         if not count:
             return None
+        # The index does not cover this prefix. Sorting its few contexts is cheaper than searching a
+        # common term for them.
         if count == batch and not has_own_term and self._has_few(wanted.prefix):
             return _context_scan([status], terms)
         return _term_scan(term, status, terms)
@@ -118,7 +124,8 @@ class Listings:
     def _rarest(
         self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
     ) -> tuple[int, int]:
-        """The term whose next `limit` entries reach back the farthest, and the number of those."""
+        """Return the most selective index term, and its number of entries up to `limit`. Among
+        common terms, that is the one whose next `limit` entries reach back the farthest."""
         densities = []
         for term in terms:
             rows = [self._query(_DENSITY, (term, one, latest_ms, limit))[0] for one in statuses]
@@ -148,6 +155,7 @@ def prefix_end(prefix: str) -> str | None:
     while prefix:
         last = ord(prefix[-1])
         if last < 0x10FFFF:
+            # Skip the surrogates, which UTF-8 cannot encode.
             following = 0xE000 if last == 0xD7FF else last + 1
             return prefix[:-1] + chr(following)
         prefix = prefix[:-1]
@@ -155,13 +163,14 @@ def prefix_end(prefix: str) -> str | None:
 
 
 class PrefixTotals:
-    """The totals of one state database. `query` returns the rows of a statement."""
+    """Caches the number of contexts, messages and bytes under id prefixes, for one state database.
+    `query` runs a statement and returns its rows."""
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
         self._sums: dict[str, Totals] = {}
         self._lengths: set[int] = set()
-        """Of the prefixes in `_sums`."""
+        """The distinct lengths of the cached prefixes."""
 
     def stored(self, prefixes: Sequence[str]) -> list[Totals]:
         """The totals of the stored contexts whose ids begin with each prefix."""
@@ -176,8 +185,8 @@ class PrefixTotals:
         return [self._sums[prefix] for prefix in prefixes]
 
     def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
-        """By how much `stored` will differ after a flush that writes and deletes these contexts.
-        Only for prefixes that were asked for."""
+        """Compute how the totals of each cached prefix will change when these contexts are written
+        and deleted."""
         if not self._sums:
             return {}
         new = [size for size in written if self._prefixes(size[1])]
@@ -194,7 +203,7 @@ class PrefixTotals:
         return growth
 
     def add(self, growth: Mapping[str, Totals]) -> None:
-        """The flush with this growth has succeeded."""
+        """Apply a result of `growth` to the cached totals, once its flush has succeeded."""
         for prefix, change in growth.items():
             self._sums[prefix] += change
 
@@ -203,8 +212,8 @@ class PrefixTotals:
 
 
 def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
-    """The entries of `term` whose contexts have all `terms`. With `has_row`, `c` has all
-    columns."""
+    """Plan a scan of the index entries of `term`, for contexts that also have all other `terms`.
+    With `has_row`, it joins the table `contexts` to get all columns."""
     others = [other for other in terms if other != term]
     source, entry = "listings AS c", "c"
     if has_row:
@@ -214,7 +223,7 @@ def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = 
 
 
 def _context_scan(statuses: Sequence[int], terms: Sequence[int]) -> _Scan:
-    """The contexts that have all `terms`."""
+    """Plan a scan of the table `contexts`, filtered by status and by index terms."""
     status = statuses if len(statuses) < len(STATUSES) else []
     conditions = ["c.status=?"] * len(status) + [_HAS_TERM] * len(terms)
     return _Scan("contexts AS c", conditions, [*status, *terms])

@@ -17,8 +17,8 @@ from context_node.state.messages.dictionary import DICTIONARY
 CHECKSUM_BYTES: Final = 4
 
 SHORT_BYTES_MAX: Final = 1024
-"""Short messages are hard to shrink and get a thorough level. Long ones get the fastest, because a
-flush holds the event loop."""
+"""Messages up to this size are hard to shrink, so they get a higher compression level. Longer ones
+get the fastest level, because a flush blocks the event loop."""
 
 _SEPARATOR: Final = b"\0"
 
@@ -30,18 +30,19 @@ def pack(body: bytes, info: bytes) -> bytes:
 
 
 def unpack(packed: bytes) -> tuple[bytes, bytes]:
-    """The body and the info of a message. Raises `zstandard.ZstdError` if it is damaged."""
+    """Decompress a message into its body and info. Raises `zstandard.ZstdError` if it is
+    damaged."""
     body, _, info = _codecs.decompressor.decompress(packed).partition(_SEPARATOR)
     return body, info
 
 
 def unpacked_bytes(packed: bytes) -> int:
-    """The size that `unpack` allocates, as the frame names it. Raises `zstandard.ZstdError`."""
+    """Read a message's decompressed size from its frame header. Raises `zstandard.ZstdError`."""
     return zstandard.frame_content_size(packed)
 
 
 class _Codecs(threading.local):
-    """Two threads must not use the same one at once. All shards share those of the event loop."""
+    """Each thread's own Zstandard compressors and decompressor, which are not thread-safe."""
 
     def __init__(self) -> None:
         self.thorough = _compressor(level=5)

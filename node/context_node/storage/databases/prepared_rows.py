@@ -18,38 +18,42 @@ from context_node.state.shard.changes import Changes
 from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
 
 UNPREPARED_BYTES_MAX = 64 << 10
-"""Size of messages that a flush may prepare itself. That takes some 4 ms."""
+"""Bytes of messages that a flush may compress and index itself, which blocks the event loop for
+about 4 ms."""
 
 PART_BYTES = 200
-"""To find the words of a part takes as long as so many more bytes would."""
+"""The fixed cost of indexing one part of a message, expressed as bytes of text."""
 
 CHECKED_BYTES_MIN = 16 << 10
-"""Smaller changes cannot have enough parts to matter."""
+"""Pending changes below this size are always quick to flush, so their cost is not estimated."""
 
 Words = tuple[int, bytes]
 """The number of a message's words, and the sorted 32-bit hashes of the different ones."""
 
 
 class Step(NamedTuple):
-    """Prepares one message, in any thread. Its time grows with `size_bytes`."""
+    """A job that compresses one message and hashes its words, in any thread. `size_bytes` estimates
+    its cost."""
 
     size_bytes: int
     run: Callable[[], None]
 
 
 def words_of(body: bytes) -> Words:
-    """The words of a stored message."""
+    """Count and hash a stored message's words for the search index."""
     return hash_words(iter_stems(message_text(body)))
 
 
 class PreparedRows:
-    """The results for one flush. A method computes what was not prepared."""
+    """Caches compressed messages and word hashes for the next flush. Missing values are computed on
+    demand."""
 
     def __init__(self, *, has_index: bool) -> None:
         self._has_index = has_index
         self._packed: dict[tuple[bytes, bytes], bytes] = {}
         self._words: dict[bytes, Words] = {}
-        """By the body of a new message, or by the packed form of a loaded one."""
+        """Word hashes, keyed by a new message's body or by the compressed form of a restored or
+        forked message."""
 
     def packed(self, body: bytes, info: bytes) -> bytes:
         return (self._packed and self._packed.get((body, info))) or pack(body, info)
@@ -61,7 +65,8 @@ class PreparedRows:
         return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
 
     def steps_for(self, changes: Changes) -> list[Step]:
-        """What prepares these changes; nothing if little is left."""
+        """Return the jobs that compress and index the pending messages; empty if little work is
+        left."""
         if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
             return []
         new = [row[1:] for row in changes.messages if row[1:] not in self._packed]

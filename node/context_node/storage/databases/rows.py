@@ -53,17 +53,17 @@ class Applied:
     conf_state: bytes
     """The Raft configuration at `index`, packed."""
     clock_ms: int
-    """The shard's command time, Unix milliseconds."""
+    """The newest timestamp in the shard's applied commands, in Unix milliseconds."""
     machine: bytes = b""
-    """Other state of the state machine, packed."""
+    """The encoded `MachineRecord`: the shard's state other than contexts and policies."""
 
 
 NOTHING_APPLIED: Final = Applied(0, 0, b"", 0)
 
 
 class ContextRow(NamedTuple):
-    """A context. `ordinal` in [1, 2**31) is never reused; times are Unix milliseconds; `metadata`
-    is JSON."""
+    """A row of the table `contexts`. `ordinal` is the context's internal number, in [1, 2**31), and
+    is never reused. Times are Unix milliseconds, and `metadata` is JSON."""
 
     ordinal: int
     id: str
@@ -73,22 +73,22 @@ class ContextRow(NamedTuple):
     metadata: str
     record: bytes
     messages: int
-    """Length of its history."""
+    """Number of messages in the context's history."""
     size_bytes: int
-    """See `context_size_bytes`."""
+    """The context's size, as it counts towards storage limits (`context_size_bytes`)."""
     saved_tokens: int
     over_budget: int
-    """0 or 1."""
+    """1 if the context's window exceeds its token budget, otherwise 0."""
     last_message_at: int
     terms: str
-    """Its terms in the index of lists (`index_terms`), as a JSON array."""
+    """The terms under which the context is indexed for filtered lists (`index_terms`), as a JSON
+    array."""
     expires_at: int | None = None
-    """When its own retention ends; None without one."""
+    """When the context expires by its own retention setting; None if it has no such setting."""
 
 
 class ShardTotals(NamedTuple):
-    """The number of all `ContextRow`s of a database, the sums of their columns, and the size of
-    its used pages."""
+    """Totals over all contexts in a shard's database, and the size of the database's used pages."""
 
     contexts: int
     messages: int
@@ -98,7 +98,8 @@ class ShardTotals(NamedTuple):
 
 
 class RewriteRow(NamedTuple):
-    """The window that a rewrite left (`RewriteRecord`), and the version that it made."""
+    """A window as it was after a compaction or another rewrite (an encoded `RewriteRecord`), with
+    the resulting context version."""
 
     version: int
     record: bytes
@@ -109,7 +110,7 @@ class StateDigest(NamedTuple):
 
     applied_index: int
     digest: bytes
-    """Empty if the state could not be hashed at that index."""
+    """The hash; empty if the state could not be hashed at `applied_index`."""
 
 
 class PolicyRow(NamedTuple):
@@ -123,8 +124,8 @@ class PolicyRow(NamedTuple):
 
 @dataclass(slots=True)
 class StateChanges:
-    """What one flush writes, in one transaction with `applied`: the `changes` of the state machine,
-    and the rows of the contexts and policies that these only name.
+    """Everything that one flush writes in a single transaction: the applied index, the state
+    machine's `changes`, and the encoded rows of the changed contexts and policies.
 
     Contexts are deleted and messages trimmed before new messages and keys are written. A row
     replaces an existing one with the same key.
@@ -134,11 +135,11 @@ class StateChanges:
     changes: Changes = field(default_factory=Changes)
     contexts: list[ContextRow] = field(default_factory=list)
     keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)
-    """(ordinal, key, number, at, digest, result)."""
+    """New idempotency keys, as (context's internal number, key, number, time, digest, result)."""
     policies: list[tuple[str, int, int, bytes]] = field(default_factory=list)
-    """As `PolicyRow`."""
+    """The changed policies, with the fields of `PolicyRow`."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
-    """(ordinal, record)."""
+    """Changed instructions and tools, as (context's internal number, encoded record)."""
 
 
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -172,7 +173,8 @@ def machine_record(data: bytes) -> MachineRecord:
 
 
 def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Applied:
-    """The progress of a state machine, for its database."""
+    """Build the record of a state machine's log position and shard-wide state, which each flush
+    stores."""
     record = MachineRecord(
         next_ordinal=machine.next_ordinal,
         cluster=machine.cluster.encode(),
@@ -229,8 +231,8 @@ def context_row(
     own: Preamble,
     terms: Iterable[int],
 ) -> ContextRow:
-    """The row of a context. `meta` must be that of the record: `Context.record` notes the window's
-    tokens in it."""
+    """Build a context's database row. Take `meta` after calling `Context.record`, which updates the
+    token count in it. `own` is the context's own instructions and tools."""
     times = meta.created_at_ms, meta.updated_at_ms
     sizes = (
         meta.last_seq,
@@ -255,7 +257,7 @@ def context_row(
 
 
 def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
-    """The state machine of a database, with no context loaded."""
+    """Rebuild a state machine from its stored records, without loading any context."""
     kept = machine_record(applied.machine)
     machine = Machine(clock_ms=applied.clock_ms, next_ordinal=kept.next_ordinal)
     machine.cluster = ClusterState.decode(kept.cluster)
@@ -274,7 +276,8 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
 
 
 def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
-    """Add the row and the preamble of the context whose load ends with this batch, if any."""
+    """If this batch completes a restored or forked context, add the context's row and its
+    instructions and tools to `rows`."""
     ordinal, batch, meta = loaded
     if (end := batch.end) is None or meta is None:
         return

@@ -43,15 +43,15 @@ _NOTE_MISSING: Final = "UPDATE search_state SET missing_from=0 WHERE missing_fro
 BLOCK_ROWS: Final = 128
 
 BLOCK_WORDS_MAX: Final = 511
-"""A message with more different words stays out of blocks. That bounds the time to make one, and
-keeps its `ends` within 16 bits."""
+"""A message with more distinct words than this keeps its own row instead of joining an index block.
+This bounds the time to build a block, and keeps its `ends` within 16 bits."""
 
 ROWS_PER_STEP: Final = 4 * BLOCK_ROWS
 """Number of row ids that one step of a search covers."""
 
 _STAGGER: Final = 32
-"""A block is made when one of the first so many messages of the next one arrives. That depends on
-the context, so that contexts which grow together do not make theirs in the same flush."""
+"""Building a full index block is delayed by up to this many messages. The delay differs by context,
+so that contexts which grow together do not build their blocks in the same flush."""
 
 _IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
 _SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
@@ -64,14 +64,15 @@ _IN_SPANS: Final = (
 
 
 class SearchIndex:
-    """The reads of the index. Methods raise `StorageError`."""
+    """Reads a shard's full-text search index. Methods raise `StorageError`."""
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
 
     def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
-        """Add the messages with these row ids to `found`, in short steps. Flushes may run between
-        two steps. The spans have at most `ROWS_PER_STEP` row ids together."""
+        """Search the messages in these ranges of row ids, and add the matches to `found`. Yields
+        after each short step, when flushes may run. The ranges cover at most `ROWS_PER_STEP` row
+        ids in total."""
         numbers = {
             number
             for first, last in spans
@@ -86,7 +87,8 @@ class SearchIndex:
             yield
 
     def sizes(self, row_ids: Sequence[int]) -> dict[int, int]:
-        """By row id, the number of words of those messages that the index has."""
+        """Return the word counts of these messages by row id, leaving out messages that are not
+        indexed."""
         statement = f"SELECT row_id, size FROM search_words WHERE row_id {_IN_LIST}"
         found = dict(self._query(statement, (_as_json(row_ids),)))
         if others := [at for at in row_ids if at not in found]:
@@ -102,7 +104,7 @@ class SearchIndex:
 def write(
     connection: apsw.Connection, changes: Changes, prepared: PreparedRows, *, is_on: bool
 ) -> None:
-    """Index the messages of a flush. Erased ones leave also if the index is off."""
+    """Index the messages of a flush. Erased messages are removed even if indexing is off."""
     if is_on:
         loaded = (
             (at, prepared.loaded_words(packed))
@@ -124,7 +126,8 @@ def write(
 
 
 def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
-    """Index about `bytes_max` of the messages that may be missing. Returns whether that was all."""
+    """Index about `bytes_max` of the messages that were stored while indexing was off. Returns
+    whether the index is now complete."""
     first = connection.execute("SELECT missing_from FROM search_state").get
     bodies: dict[int, bytes] = {}
     statement = "SELECT row_id, packed FROM messages WHERE row_id>=? ORDER BY row_id"
@@ -142,20 +145,22 @@ def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
 
 
 class _Block(NamedTuple):
-    """A row of `search_blocks`. A message's offset is its row id modulo `BLOCK_ROWS`."""
+    """An inverted index of `BLOCK_ROWS` consecutive messages, stored as a row of `search_blocks`. A
+    message's offset is its row id modulo `BLOCK_ROWS`."""
 
     number: int
     sizes: bytes = array("i", [-1] * BLOCK_ROWS).tobytes()
-    """By offset, the number of words in 32 bits; -1 for a message that is not in the block."""
+    """Each message's word count as a 32-bit integer; -1 for a message that is not in the block."""
     hashes: bytes = b""
-    """The different words, ascending."""
+    """The sorted hashes of the block's distinct words."""
     ends: bytes = b""
     """For each hash, where its part of `offsets` ends, in 16 bits."""
     offsets: bytes = b""
-    """For each hash, the messages that have it, in one byte each."""
+    """For each word hash, the offsets of the messages that contain the word, one byte each."""
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
-        """The block without the `removed` offsets, and then with these rows of `search_words`."""
+        """Return a copy of the block without the messages at the `removed` offsets, and with the
+        `added` rows of `search_words`."""
         sizes = array("i", self.sizes)
         for offset in removed:
             sizes[offset] = -1
@@ -182,8 +187,8 @@ def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
 def _update_blocks(
     connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
 ) -> None:
-    """Remove the `replaced` row ids from their blocks. Those blocks, and the ones that are `due`,
-    take their short messages from `search_words`."""
+    """Rebuild the index blocks that are `due` or contain `replaced` row ids. The replaced messages'
+    old entries are dropped, and short messages move in from `search_words`."""
     execute = connection.execute
     statement = f"SELECT number FROM search_blocks WHERE number {_IN_LIST}"
     found: Any = execute(statement, (_as_json({at // BLOCK_ROWS for at in replaced}),))

@@ -111,7 +111,7 @@ async def take(
         while chunk := disk.read_at(path, size, chunk_bytes):
             checksums.append(_checksum(chunk))
             size += len(chunk)
-        # After the hashes: they would cover damage that came before them.
+        # Check the pages after hashing. The hashes would make any earlier damage look valid.
         _check_database(path, disk)
         return Manifest(
             shard=store.shard,
@@ -134,19 +134,18 @@ async def take(
 
 
 class IncomingSnapshot:
-    """A snapshot that is being received. It accepts chunks in any order, also repeated ones, and
-    becomes a database that the log may name.
+    """A snapshot that is being received, and becomes the state database at `path`. Chunks may
+    arrive in any order and more than once.
 
-    All methods block on the disk; call them in a thread. `path` is the name of the database as a
-    generation.
+    All methods block on the disk, so call them in a thread.
     """
 
     def __init__(self, manifest: Manifest, path: str, options: StateOptions) -> None:
         self.manifest = manifest
         self.path = path
         self.is_named = False
-        """Set before the commit that names this database in the log. If its outcome is unknown, the
-        file must stay: the next start decides."""
+        """Whether the log may already refer to this database. If so, the file must be kept even
+        after an error, and the next start decides whether it is used."""
         self._options = options
         self._partial = path + ".partial"
         self._missing = set(range(len(manifest.checksums)))
@@ -180,6 +179,7 @@ class IncomingSnapshot:
             _check_database(self._partial, disk)
             store = StateStore(self._partial, manifest.shard, self._options)
         except StorageError as error:
+            # A failure of this node's disk does not mean that the snapshot is invalid.
             if isinstance(error, DiskFull) or isinstance(error.cause, apsw.IOError | OSError):
                 raise
             raise SnapshotRefused(
@@ -202,13 +202,14 @@ class IncomingSnapshot:
         disk.sync_directory(os.path.dirname(self.path))
 
     def discard(self) -> None:
-        """Remove the received files, but keep a database that the log may name. May be repeated."""
+        """Remove the received files, except for a database that the log may refer to.
+        Idempotent."""
         for path in (self._partial,) if self.is_named else (self._partial, self.path):
             remove_database(path, self._options.disk)
 
 
 def remove_database(path: str, disk: DiskAccess) -> None:
-    """Remove a database with its WAL, journal and mark."""
+    """Remove a database with its WAL, its journal and the file that counts its commits."""
     for name in (path + MARK_SUFFIX, path, path + "-wal", path + "-journal"):
         if disk.exists(name):
             disk.remove(name)

@@ -90,7 +90,8 @@ STEP_BYTES: Final = 2 << 20
 must fit into the reserve of a full disk."""
 
 NAME_BYTES: Final = 12
-"""Among a million names of one context, two have the same hash with a probability of 1e-17."""
+"""Length of the stored hash of a message id or an idempotency key. Among a million of them in one
+context, the probability of a collision is 1e-17."""
 
 _VACUUM_FILE_STEPS: Final = 32
 _DROPPED_OBJECTS_MAX: Final = 10_000
@@ -108,11 +109,12 @@ class StateOptions:
     """How a state database is opened."""
 
     cache_bytes: int = CACHE_BYTES_MIN
-    """Page cache."""
+    """Size of SQLite's page cache."""
     synchronous: Synchronous = "NORMAL"
-    """OFF exists for the test that shows the loss."""
+    """SQLite's `synchronous` setting. Only a test uses OFF, to show that it loses data."""
     exclusive: bool = False
-    """See the module's docstring."""
+    """Whether all calls share one connection and so must not overlap. A VFS without shared memory
+    needs this."""
     has_index: bool = True
     """Whether new messages are indexed for search."""
     disk: DiskAccess = REAL_DISK
@@ -150,25 +152,27 @@ class StateStore:
         self.totals = PrefixTotals(self.query)
         self.files = files.StoredFiles(self.query)
         self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
-        """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
+        """Names of unused objects to delete from object storage. If some are lost, a later search
+        for orphans finds them."""
         self.listings = Listings(self.query)
         self.search = search_index.SearchIndex(self.query)
         self.prepared = PreparedRows(has_index=options.has_index)
-        """For the next flush."""
+        """Compressed messages and word hashes, computed ahead of the next flush."""
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
-            """As of the last flush."""
+            """The shard's numbers of contexts, messages and bytes, as of the last flush."""
             self.has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
-            """Whether `sweep_files` may have work."""
+            """Whether there may be unused file contents to delete."""
             self.is_index_due = (
                 options.has_index and not self._execute(search_index.IS_COMPLETE).get
             )
-            """Whether `fill_index` has work."""
+            """Whether the search index lacks messages that were stored while it was off."""
             self.file_bytes = 0
             """Size of the database without its WAL, as of the last checkpoint."""
             self.spare_bytes = 0
-            """Size of its free pages at that time, which `shrink` gives back."""
+            """Size of the database's free pages at the last checkpoint, which `shrink` can
+            release."""
             self._measure(self._database)
         except (
             apsw.Error,
@@ -185,7 +189,8 @@ class StateStore:
     # --- reading ------------------------------------------------------------------------------
 
     def applied(self) -> Applied:
-        """The progress of the database, from memory; `NOTHING_APPLIED` when new."""
+        """Return the log position up to which this database is written; `NOTHING_APPLIED` if it is
+        new."""
         return self._applied
 
     def context_by_id(self, context_id: str) -> ContextRow | None:
@@ -194,16 +199,16 @@ class StateStore:
         return ContextRow(*row) if row is not None else None
 
     def records(self, context_ids: Sequence[str]) -> list[tuple[str, int, bytes]]:
-        """(id, ordinal, record) of those of the contexts that exist."""
+        """Return (id, internal number, encoded record) for each of these contexts that exists."""
         return self.query(sql.RECORDS, (msgspec.json.encode(context_ids).decode(),))
 
     def context_by_ordinal(self, ordinal: int) -> ContextRow | None:
-        """The context with this ordinal; None if there is none."""
+        """Return the context with this internal number; None if there is none."""
         row = self._one(sql.CONTEXTS + " WHERE ordinal=?", (ordinal,))
         return ContextRow(*row) if row is not None else None
 
     def preamble(self, ordinal: int) -> Preamble:
-        """The own instructions and tools of a context."""
+        """Return the instructions and tools that are set on the context itself."""
         row = self._one("SELECT record FROM preambles WHERE ordinal=?", (ordinal,))
         return NO_PREAMBLE if row is None else decode_preamble(row[0])
 
@@ -225,7 +230,7 @@ class StateStore:
         return [(seq, body) for seq, body, _ in found]
 
     def message_ids(self, ordinal: int, ids: Iterable[str]) -> dict[str, IdRow]:
-        """Return the rows of the known ones among these message ids."""
+        """Look up message ids in a context. Unknown ids are left out of the result."""
         statement = (
             "SELECT seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id=?"
         )
@@ -235,7 +240,8 @@ class StateStore:
     def patched_rows(
         self, ordinal: int, first: int, last: int, after_revision: int = 0
     ) -> dict[int, PatchedRow]:
-        """By seq, the patched metadata of the messages [first, last], if it is newer."""
+        """Return the metadata patches of the messages in [first, last] that are newer than
+        `after_revision`, by seq."""
         rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
         return {row[0]: PatchedRow(*row) for row in rows}
 
@@ -251,12 +257,14 @@ class StateStore:
         return KeyRow(number, at_ms, digest, decode_result(result))
 
     def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
-        """Return the rewrites with version in [first, last], ascending: all, or `limit`."""
+        """Return a context's compactions and other window rewrites with a version in [first, last],
+        oldest first. A `limit` of -1 returns all."""
         rows = self.query(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
-        """The newest rewrite up to this version; None if there was none."""
+        """Return a context's newest compaction or other window rewrite up to `version`; None if
+        there is none."""
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
 
@@ -266,7 +274,7 @@ class StateStore:
         return days
 
     def query(self, statement: str, values: Sequence[Any] = ()) -> list[Any]:
-        """The rows of a query. Other modules of this package build their own."""
+        """Run an SQL query and return its rows. Raises `StorageError`."""
         if self._poison is not None:
             self._check_usable()
         try:
@@ -280,7 +288,8 @@ class StateStore:
         return [PolicyRow(*row) for row in rows]
 
     def list_contexts(self, *, after: str | None = None, limit: int) -> list[ContextRow]:
-        """The first `limit` contexts by id, after the id `after`. `listings` has filters."""
+        """Return the first `limit` contexts whose id sorts after `after`. Use `listings` to
+        filter."""
         rows = self.query(sql.CONTEXTS + " WHERE id>? ORDER BY id LIMIT ?", (after or "", limit))
         return [ContextRow(*row) for row in rows]
 
@@ -318,6 +327,7 @@ class StateStore:
             apsw.NotADBError,
         ) as error:
             raise self._fail("flush", error) from error
+        # Memory changes only after the commit, because a flush that failed may be repeated.
         self._applied, self.shard_totals = flush.applied, shard_totals
         self.has_files_to_sweep = has_files_to_sweep
         self.dropped_objects += replaced
@@ -350,8 +360,8 @@ class StateStore:
         return complete
 
     def sweep_files(self, bytes_max: int) -> int:
-        """Delete about `bytes_max` of chunks that nothing needs. The owner must not flush during
-        the call. Returns the number of bytes that it has added to the WAL."""
+        """Delete about `bytes_max` of unused file chunks, and return the bytes that this added to
+        the WAL. No flush may run during the call."""
         with self._worker_connection("sweep") as connection:
             before = pages_written(connection)
             with self._transaction(connection):
@@ -393,8 +403,8 @@ class StateStore:
         return not self.has_files_to_sweep
 
     def shrink(self, bytes_max: int) -> None:
-        """Move the last pages into about `bytes_max` of free ones. The file becomes as much smaller
-        at the next checkpoint."""
+        """Release about `bytes_max` of free pages. The file becomes smaller at the next
+        checkpoint."""
         with self._worker_connection("shrink") as connection, self._transaction(connection):
             pages = -(-bytes_max // PAGE_BYTES)
             connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
@@ -443,7 +453,7 @@ class StateStore:
 
     @contextmanager
     def reader(self) -> Iterator["StateStore"]:
-        """The store on a connection of its own, to read contexts with their rows."""
+        """Yield a view of this store with its own connection, for reading in another thread."""
         with self._worker_connection("read", poisons=False) as connection:
             reader = shallow_copy(self)
             reader._database, reader._execute = connection, connection.execute
@@ -560,8 +570,9 @@ class StateStore:
 
     @contextmanager
     def _worker_connection(self, operation: str, poisons: bool = True) -> Iterator[apsw.Connection]:
-        """The connection for a worker's job. The worker must not use the owner's: apsw refuses
-        concurrent use, to either thread."""
+        """Yield a connection for a job in a worker thread. It is separate from the event loop's
+        connection, because apsw refuses concurrent use. With `poisons`, an I/O error makes the
+        store unusable."""
         self._check_usable()
         connection: apsw.Connection | None = None
         try:
@@ -598,8 +609,8 @@ class StateStore:
 
 
 def name_hash(name: str) -> bytes:
-    """What is stored of an idempotency key or a message id. They are looked up, but never
-    listed."""
+    """Hash an idempotency key or a message id. Storing the hash is enough, because they are looked
+    up but never listed."""
     return hashlib.blake2b(name.encode(), digest_size=NAME_BYTES).digest()
 
 

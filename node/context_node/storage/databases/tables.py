@@ -147,14 +147,15 @@ _SWEPT: Final = (
     ("search_words", _BY_ROW_ID, "row_id", "length(hashes)"),
     ("search_blocks", _BY_BLOCK, "number", "length(hashes)+length(ends)+length(offsets)"),
 )
-"""The tables with rows of deleted contexts: the name, the condition for the rows of a context,
-their key, and the size of their large columns."""
+"""The tables to clean up after a context is deleted, as (table, condition for the context's rows,
+key column, expression for a row's size)."""
 
 SWEPT_ROW_BYTES: Final = 64
-"""What a row counts in a sweep besides its large columns."""
+"""Estimated size of a row without its large columns, used to limit how much is deleted at once."""
 
 _SWEPT_CONTEXT_BYTES: Final = 8 << 10
-"""What a context counts, for the pages that it shares with others."""
+"""Estimated extra bytes written when a context is deleted, for the pages that it shares with
+others."""
 
 _GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -179,8 +180,8 @@ DIGESTED: Final = (
         " AND digest NOT IN (SELECT digest FROM file_objects) ORDER BY digest, number"
     ),
 )
-"""All logical rows, ordered by key. Equal on replicas that applied the same log, even if their
-files differ."""
+"""The queries whose results are hashed to compare replicas. The results are equal on replicas that
+applied the same log, even if their files differ."""
 
 
 def read_meta(connection: apsw.Connection) -> dict[str, Any]:
@@ -189,7 +190,8 @@ def read_meta(connection: apsw.Connection) -> dict[str, Any]:
 
 
 def read_applied(connection: apsw.Connection) -> Applied:
-    """Return the progress of the database. Raises `KeyError` if it was never initialized."""
+    """Read the log position up to which a database is written. Raises `KeyError` if it was never
+    initialized."""
     meta = read_meta(connection)
     return Applied(
         meta["applied_index"],
@@ -201,9 +203,9 @@ def read_applied(connection: apsw.Connection) -> Applied:
 
 
 def sweep(connection: apsw.Connection, bytes_max: int, *, must_advance: bool = False) -> bool:
-    """Delete rows of deleted contexts, at most `bytes_max`: their pages are overwritten, which
-    takes as much space in the WAL. With `must_advance`, a first row that is larger goes too.
-    Returns whether any are left."""
+    """Delete up to `bytes_max` of the rows left by deleted contexts, and return whether any remain.
+    The limit matters because overwriting them takes as much space in the WAL. With `must_advance`,
+    the first row is deleted however large it is."""
     execute, left = connection.execute, bytes_max
     while (ordinal := execute(FIRST_PENDING_DELETION).get) is not None:
         names = {"ordinal": ordinal, "first": rowid(ordinal, 0), "last": rowid(ordinal, SEQ_MASK)}

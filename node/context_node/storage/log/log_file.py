@@ -42,19 +42,19 @@ class LogOptions:
     """How the log is opened."""
 
     cache_bytes: int = 2 * 1024 * 1024
-    """Page cache."""
+    """Size of SQLite's page cache."""
     wal_bytes_max: int = 4 * 1024 * 1024
     """WAL size at which a checkpoint is due, in [1 MiB, 1 GiB]. Commits wait for the checkpoint, so
     it should be short: 4 MiB took 2 to 15 ms in a measurement."""
     synchronous: Synchronous = "FULL"
-    """FULL: the store, not SQLite, syncs each commit. Other values exist for the test that shows
-    the loss."""
+    """With FULL, each commit is fsynced, by this code rather than by SQLite. Only a test uses other
+    values, to show that they lose data."""
     disk: DiskAccess = REAL_DISK
     revision: int = NEWEST
     """The highest feature level of a log that may be opened."""
     before_upgrade: Callable[[apsw.Connection, Mapping[str, Any]], None] = lambda _log, _meta: None
-    """Gets a log below that level, and the rows of its table `meta`, before anything is changed. It
-    may refuse the log with a `StorageError`."""
+    """A check that runs before a log of an older feature level is changed. It gets the connection
+    and the rows of `meta`, and may refuse the log with a `StorageError`."""
 
 
 LOG_OPTIONS: Final = LogOptions()
@@ -161,8 +161,8 @@ class LogFile:
 
     @property
     def wal_bytes(self) -> int:
-        """Bytes written to the WAL since the last complete checkpoint; 0 once the file is
-        poisoned."""
+        """Bytes written to the WAL since the last complete checkpoint; 0 after the file has
+        failed."""
         return (
             0
             if self._poison
@@ -175,7 +175,7 @@ class LogFile:
         self._run_exclusively("checkpoint", self._checkpoint_wal)
 
     def scrub(self) -> None:
-        """Check all pages that are in use. Raises as `checkpoint`."""
+        """Check all used pages for corruption. Raises the same errors as `checkpoint`."""
         self.checkpoint()
         self._run_exclusively("scrub", self._check_pages)
 
@@ -198,7 +198,7 @@ class LogFile:
 
     def check_usable(self) -> None:
         """Raise `StoreInUse` while a commit or a checkpoint runs, and `StorageFailed` if the file
-        is poisoned or closed."""
+        has failed or is closed."""
         if self._busy:
             raise StoreInUse(f"{self.path} was used while its commit or checkpoint ran")
         if self._poison is not None:
@@ -207,7 +207,7 @@ class LogFile:
             ) from self._poison
 
     def fail(self, operation: str, error: BaseException) -> StorageError:
-        """Poison the file (P10) and return the error to raise."""
+        """Mark the file as unusable from now on (P10), and return the error to raise."""
         failure = storage_error(self.path, operation, error, self.database)
         self._poison = self._poison or failure
         return failure

@@ -47,11 +47,12 @@ from context_node.storage.log.records import (
 )
 
 DELETES_PER_COMMIT = 32
-"""Maximum number of dead batches that one commit deletes. It bounds how long a truncation slows
-down the commits after it."""
+"""Maximum number of obsolete batches that one commit deletes. It bounds how much a log truncation
+slows down the commits after it."""
 
 DELETED_BYTES_PER_COMMIT = 4 << 20
-"""The same for their size, because SQLite overwrites them. One batch may exceed it."""
+"""Maximum size of the obsolete batches that one commit deletes, because SQLite overwrites them. The
+last batch may exceed it."""
 
 _SHARDS = (
     "SELECT shard, replica_id, generation, term, vote, commit_index, truncated_index,"
@@ -84,7 +85,7 @@ class LogStore:
         self._counts = BatchCounts()
         self._dead: deque[int] = deque()
         self._large: dict[int, int] = {}
-        """The sizes of large batches since the start."""
+        """The size of each large batch written since the start, by batch number."""
         self._next_batch = 0
 
     # --- start --------------------------------------------------------------------------------
@@ -254,7 +255,7 @@ class LogStore:
     # --- reading ------------------------------------------------------------------------------
 
     def last_index(self, shard: int) -> int:
-        """The newest entry of `shard`, or its truncation point."""
+        """Return the index of a shard's newest log entry, even if that entry has been truncated."""
         return self._spans[shard].last_index
 
     # --- maintenance --------------------------------------------------------------------------
@@ -270,13 +271,14 @@ class LogStore:
         self._file.checkpoint()
 
     def scrub(self) -> None:
-        """Check the file, and renew a damaged copy of the identity. Runs between commits; a worker
-        may run it. Raises `StorageError`."""
+        """Check the log for corruption, and repair the node's identity file if it is damaged. Runs
+        between commits, in any thread. Raises `StorageError`."""
         self._file.scrub()
         self.notes.copy_identity()
 
     def sync_mark(self) -> None:
-        """Make the commit mark durable. A worker may run it at any time. Raises `StorageError`."""
+        """Fsync the file that counts the log's durable commits. A worker may call this at any time.
+        Raises `StorageError`."""
         try:
             self._file.mark.sync()
         except (apsw.Error, OSError) as error:
@@ -284,7 +286,8 @@ class LogStore:
 
     @property
     def is_mark_synced(self) -> bool:
-        """Whether `sync_mark` has nothing to do."""
+        """Whether the file that counts the log's durable commits has been fsynced since it last
+        changed."""
         return self._file.mark.is_synced
 
     def vacuum(self) -> None:
@@ -351,7 +354,7 @@ class LogStore:
         self._dead.extend(batch for batch in batches if self._counts.release(batch))
 
     def _delete_dead(self, batches_max: int, bytes_max: float = math.inf) -> bool:
-        """Delete dead batches in the open transaction. Returns whether there were any."""
+        """Delete obsolete batches in the open transaction. Returns whether there were any."""
         dead: list[tuple[int]] = []
         for batch in islice(self._dead, batches_max):
             dead.append((batch,))
@@ -366,7 +369,8 @@ class LogStore:
 
 @dataclass(slots=True)
 class FoundLog:
-    """The content of a log: the index for further writes, and each shard for its replica."""
+    """The result of reading the log at startup: its in-memory index, and each shard's recovered
+    Raft state."""
 
     rows: dict[int, ShardRow] = field(default_factory=dict)
     spans: dict[int, ShardSpans] = field(default_factory=dict)
@@ -414,8 +418,8 @@ def read_log(database: apsw.Connection, path: str, codec: RecordCodec) -> FoundL
 
 @dataclass(slots=True)
 class _FoundRecord:
-    """A record that its shard has not given up. `first` to `last` are the needed entries; 0, 0 if
-    there are none."""
+    """A log record of a current replica, found during recovery. `first` to `last` are its entries
+    that are still needed, or both 0 if there are none."""
 
     batch: int
     slot: int

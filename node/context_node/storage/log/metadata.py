@@ -27,21 +27,21 @@ from context_node.storage.migrations import (
 )
 
 STARTS_MAX = 16
-"""Number of starts that are remembered."""
+"""Number of recent start times that are kept, to detect a crash loop."""
 
 IDENTITY_SUFFIX = "-identity"
 
 
 class LogNotes:
-    """- `boot`: the number of this start, from 1.
-    - `was_clean`: whether the log is new, or the last run ended without bytes of purged contexts in
-      any file.
+    """The facts about a node that are stored in its log database.
+
+    - `boot`: the number of this start, from 1.
+    - `was_clean`: whether the log is new, or the last run left no purged data in any file.
     - `shards`: the number of shards in the cluster; None for a new log.
     - `nodes`: the last known members, packed; empty if there were none.
     - `level`: the last known feature level. The log may need a version that understands it.
-    - `is_removed`: whether the cluster has removed this store.
-    - `starts`: Unix times in milliseconds of the last starts, without those of runs that were
-      stopped.
+    - `is_removed`: whether the cluster has removed this node.
+    - `starts`: the start times since the last clean shutdown, in Unix milliseconds.
     """
 
     def __init__(self, path: str, identity_if_new: LogIdentity, options: LogOptions) -> None:
@@ -75,7 +75,8 @@ class LogNotes:
         self.copy_identity()
 
     def copy_identity(self) -> None:
-        """Write a member's identity to its second file. Raises `StorageError`."""
+        """Save the node's cluster identity in a separate file, which survives a corrupt log. Raises
+        `StorageError`."""
         if self.nodes and self.shards is not None:
             member = MemberIdentity(self.identity, self.shards, self.nodes)
             try:
@@ -99,18 +100,18 @@ class LogNotes:
         self._note("scrubbed", 1)
 
     def note_start(self, at_ms: int) -> None:
-        """Record that this run serves. If it is not followed by `forget_starts`, it was a crash."""
+        """Record that the node has started serving. The run counts as a crash unless
+        `forget_starts` follows."""
         self.starts = (*self.starts[1 - STARTS_MAX :], at_ms)
         self._note("starts", " ".join(map(str, self.starts)))
 
     def forget_starts(self) -> None:
-        """Record that this run ends because it was stopped."""
+        """Clear the recorded starts at a clean shutdown, so that they do not count as crashes."""
         self.starts = ()
         self._note("starts", "")
 
     def crashes_since(self, at_ms: int) -> int:
-        """The number of runs before this one that began at `at_ms` or later and were not
-        stopped."""
+        """Count the earlier runs that began at `at_ms` or later and crashed."""
         return sum(start >= at_ms for start in self.starts[:-1])
 
     def commit(self) -> None:
@@ -128,7 +129,8 @@ class LogNotes:
 
 
 class MemberIdentity(msgspec.Struct, frozen=True):
-    """The fields are those of `LogNotes`."""
+    """What a node needs to rejoin its cluster after losing its log: its identity, the number of
+    shards, and the packed member list."""
 
     identity: LogIdentity
     shards: int
@@ -136,14 +138,16 @@ class MemberIdentity(msgspec.Struct, frozen=True):
 
 
 def read_identity(log_path: str, disk: DiskAccess) -> MemberIdentity | None:
-    """The copy; None if it is missing or damaged. Raises `OSError`."""
+    """Read the identity file next to the log; None if it is missing or damaged. Raises
+    `OSError`."""
     path = log_path + IDENTITY_SUFFIX
     content = without_checksum(disk.read_at(path, 0, size)) if (size := disk.size(path)) else None
     return msgspec.msgpack.decode(content, type=MemberIdentity) if content else None
 
 
 def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> None:
-    """Replace the copy atomically and durably, if it differs. Raises `OSError`."""
+    """Replace the identity file next to the log atomically and durably, if it differs. Raises
+    `OSError`."""
     if read_identity(log_path, disk) == member:
         return
     partial = f"{log_path}{IDENTITY_SUFFIX}.partial"

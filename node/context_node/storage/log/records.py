@@ -34,7 +34,7 @@ from context_node.raft import (
 )
 
 ShardRecord = tuple[int, bytes]
-"""(shard, record) to append. A plain tuple, because every append has one."""
+"""(shard, packed Raft record) to append to the log. It is a plain tuple for speed."""
 
 SCHEMA = """
 CREATE TABLE meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
@@ -74,7 +74,8 @@ class LogIdentity:
 
 @dataclass(frozen=True, slots=True)
 class RecordCodec:
-    """How the log store reads a record: its bounds, and its hard state if it has one."""
+    """Functions that read a log record's range of entries, and its Raft hard state if it has
+    one."""
 
     bounds: Callable[[bytes], RecordBounds]
     hard_state: Callable[[bytes], HardState | None]
@@ -83,7 +84,7 @@ class RecordCodec:
 RAFT_RECORDS = RecordCodec(
     bounds=record_bounds, hard_state=lambda record: unpack_log_record(record).hard_state
 )
-"""For records of the Raft binding. Tests of the log store use simpler ones."""
+"""The codec for real Raft records. Tests of the log store use simpler records."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,9 +93,9 @@ class RecoveredShard:
 
     replica_id: int
     generation: str
-    """Names the state database."""
+    """The random id in the file name of the replica's state database."""
     hard_state: HardState
-    """The newest one; hard states in `records` are older or equal."""
+    """The replica's newest term, vote and commit index. Those in `records` are older or equal."""
     truncated_index: int
     truncated_term: int
     """Index and term of the newest entry that was truncated."""
@@ -217,8 +218,8 @@ class BatchCounts:
 
 
 class ShardSpans:
-    """The needed records of one shard. Methods that release records return their batches, oldest
-    first."""
+    """An in-memory index of the batches that hold one shard's live log records. Methods that
+    release records return their batch numbers, oldest first."""
 
     def __init__(self, last_index: int) -> None:
         self.last_index = last_index
@@ -254,6 +255,7 @@ class ShardSpans:
             start += 1
         self._start = start
         self.last_index = max(self.last_index, index)
+        # Deleting from the front copies the arrays, so wait until more than half is unused.
         if start > _COMPACT_AFTER and start * 2 > end:
             for column in (self._locations, self._firsts, self._lasts):
                 del column[:start]
@@ -272,8 +274,8 @@ class ShardSpans:
                 yield self._locations[at] >> 16, (self._locations[at] & 0xFFFF) >> 1
 
     def _cut_from(self, first: int) -> list[int]:
-        """Void the entries from `first` on. A voided record with a hard state is still needed for
-        it."""
+        """Discard the entries from index `first` on, and return the batches of the released
+        records. A record that also holds a hard state is kept."""
         freed: list[int] = []
         kept: list[tuple[int, int, int]] = []
         while len(self) and (self._lasts[-1] >= first or not self._lasts[-1]):
@@ -298,7 +300,7 @@ def _checksum(number: int, body: bytes | memoryview) -> int:
 
 
 def read_entries(replica: RecoveredShard) -> list[LoggedEntry]:
-    """The entries after the truncated ones, committed or not, up to the first damaged record."""
+    """Decode a replica's log entries, committed or not, up to the first damaged record."""
     entries: list[LoggedEntry] = []
     with suppress(CorruptRecord):
         for record in replica.records:

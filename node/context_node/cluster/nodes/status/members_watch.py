@@ -30,15 +30,16 @@ minutes before it starts a container again."""
 
 
 PARTITIONED_S = 10.0
-"""Time after which the network is to blame if only other nodes reach a member. One that has just
-returned is not connected to all nodes at once."""
+"""How long a member must be reachable only from other nodes before that counts as a network
+partition. A member that has just restarted does not connect to all nodes at once."""
 
 LOOK_S_MAX = 5.0
-"""Maximum time that one look adds to `unreachable_s`. A node that stood still has seen nothing."""
+"""Maximum time that one check adds to a member's downtime. If this process was stalled, it cannot
+know whether the member was down during the stall."""
 
 
 class MemberCondition(NamedTuple):
-    """One condition of a member."""
+    """A problem that one member has, such as a full disk."""
 
     node: NodeRecord
     condition: str
@@ -50,12 +51,12 @@ class MemberAbsence(NamedTuple):
 
     condition: NodeCondition
     reason: str
-    """As text for an administrator."""
+    """The explanation that administrators see."""
 
 
 @dataclass(eq=False)
 class MembersWatch:
-    """`own` returns the conditions of this node."""
+    """Tracks the health of all members and shards. `own` returns this node's current problems."""
 
     store: ReplicaStore
     members: Members
@@ -69,7 +70,7 @@ class MembersWatch:
         self._reported_replicas: dict[int, int] = {}
         """By shard: the number of replicas that its leader reported."""
         self._cut_since: dict[int, float] = {}
-        """By member: since when other nodes reach it and this one does not."""
+        """For each member that only other nodes can reach, the time when that began."""
         self._unreachable_s: dict[int, float] = {}
         self._looked_at = self._loop.time()
         self.reports.on_led(self._note_replicas)
@@ -118,10 +119,11 @@ class MembersWatch:
         )
 
     def note_links(self) -> None:
-        """Notice members that only other nodes reach, or none. Call this regularly."""
+        """Update how long each member has been partitioned or unreachable. Call this regularly."""
         now = self._loop.time()
         passed_s = min(now - self._looked_at, LOOK_S_MAX) if self._is_led(SYSTEM_SHARD) else 0.0
         self._looked_at = now
+        # A member that has just become unreachable starts at 0.
         self._unreachable_s = {
             node.number: self._unreachable_s.get(node.number, -passed_s) + passed_s
             for node in self.members.others()
@@ -134,13 +136,14 @@ class MembersWatch:
         }
 
     def unreachable_s(self) -> dict[int, float]:
-        """By member that no node reaches: for how long. Only time with a leader of the system group
-        counts, so a partition of this node or an outage of the cluster makes no member overdue."""
+        """Return the seconds for which each member has been unreachable from all nodes. Time counts
+        only while the system group has a leader, so that a partition of this node or a cluster
+        outage gets no member replaced."""
         return self._unreachable_s
 
     def compare(self) -> dict[NodeCondition, str]:
-        """The conditions of this node that only a comparison with the others shows, each with a
-        reason."""
+        """Return this node's problems that show only in comparison with other nodes, such as clock
+        skew, each with an explanation."""
         found = {}
         now = self._loop.time()
         if cut := [node for node, since in self._cut_since.items() if now - since >= PARTITIONED_S]:
@@ -159,7 +162,8 @@ class MembersWatch:
         return found
 
     def _machine_majority(self) -> str:
-        """The reason if this node is part of a majority on one machine; else empty."""
+        """Return a warning if shards would lose their quorum without this node's machine; otherwise
+        an empty string."""
         machine = self.connections.options.machine
         if not machine:
             return ""
@@ -180,7 +184,7 @@ class MembersWatch:
         return self.connections.is_connected(number) or bool(self.reports.ways_to(number))
 
     def _has_lost_data(self, node: NodeRecord) -> bool:
-        """Whether a newer member has the name and the host of `node`."""
+        """Whether a node has rejoined with an empty disk: a newer member has its name and host."""
         return any(
             other.number > node.number
             and other.name == node.name
@@ -214,8 +218,7 @@ class MembersWatch:
         )
 
     def count_under_replicated(self) -> int:
-        """The number of shards of contexts with fewer complete replicas on reachable nodes than
-        wanted."""
+        """Count the context shards that have too few up-to-date replicas on reachable nodes."""
         system = self.members.system_state()
         staying = sum(not node.draining for node in self.members.all())
         wanted = largest_odd(min(system.factor, staying)) if system is not None else 0
@@ -231,7 +234,7 @@ class MembersWatch:
         return self._reported_replicas.get(shard, wanted)
 
     def count_reachable(self, leader: Replica) -> int:
-        """The number of complete replicas on reachable nodes, of a shard that this node leads."""
+        """Count the up-to-date voters on reachable nodes, for a shard that this node leads."""
         voters = leader.members.voters
         reached = {
             voter

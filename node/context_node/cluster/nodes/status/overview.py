@@ -34,8 +34,8 @@ def cluster_view(
     level: int,
     absence: Absence,
 ) -> ClusterView:
-    """The view of node `number`. `alive` has the status of each node that responded, and `absence`
-    returns the reason why another did not. `level` is the feature level."""
+    """Build the cluster's status as node `number` sees it. `alive` has the status of each node that
+    responded, `absence` explains why a node did not, and `level` is the feature level."""
     shards = [_shard(shard, alive) for shard in (*range(shards_count), SYSTEM_SHARD)]
     ordinary = [shard for shard in shards if not shard.is_system]
     nodes = [_node(node, alive, ordinary, absence) for node in members]
@@ -204,7 +204,7 @@ def _blind(replica_id: int, known: ReplicaStatus) -> ReplicaView:
 
 
 def combined_archive(known: Sequence[ArchiveView]) -> ArchiveView | None:
-    """The lag of several nodes together. None if no node has an archive."""
+    """Combine the archive lag of several nodes. Returns None if no node has an archive."""
     if not known:
         return None
     return ArchiveView(

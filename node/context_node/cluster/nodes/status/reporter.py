@@ -46,12 +46,12 @@ class LocalStatus:
     ready: Callable[[], Readiness]
     """Returns whether the node serves, and the reason if it does not."""
     archive_lag: Callable[[], ArchiveView | None]
-    """Returns None without an archive."""
+    """Returns how far the Postgres archive lags behind this node; None without an archive."""
     services: Mapping[OutsideService, ServiceHealth]
     health: Callable[[], NodeHealth]
 
     def service_views(self) -> dict[str, ServiceView]:
-        """The outside services of this node, by name."""
+        """Return the health of the external services that this node uses, by name."""
         return {service.value: health.view for service, health in self.services.items()}
 
     def describe(self, number: int) -> NodeStatus:
@@ -87,8 +87,8 @@ class LocalStatus:
 
 @dataclass(eq=False)
 class StatusReporter:
-    """Handles the calls for this node's status, and the notices of all nodes.
-    `policy_errors` as in `NodePolicies`."""
+    """Answers other nodes' requests for this node's status, and sends and receives failure notices.
+    `policy_errors` returns the error of each policy that has one on this node."""
 
     store: ReplicaStore
     members: Members
@@ -107,7 +107,7 @@ class StatusReporter:
         self.endpoint.serve(rpc.policies, self._policies)
 
     def describe(self) -> NodeStatus:
-        """This node and its replicas, for other nodes."""
+        """Return the status of this node and its replicas, as it is sent to other nodes."""
         status = replace(
             self.local.describe(self.members.number),
             secrets=self.connections.secrets.names,
@@ -143,8 +143,8 @@ class StatusReporter:
         )
 
     async def send_notice(self, conditions: tuple[str, ...], reason: str) -> None:
-        """Tell all known members, at any time while the log is open. Takes at most
-        `ASK_ONCE_S`, and ignores members that do not respond."""
+        """Tell all known members why this node is not serving. Works whenever the log is open,
+        takes at most `ASK_ONCE_S`, and ignores members that do not respond."""
         if (log := self.store.log) is None:
             return
         identity, nodes = log.notes.identity, recorded_nodes(log.notes.nodes)
@@ -157,7 +157,7 @@ class StatusReporter:
         await self.connections.ask_once(identity.store_uuid, others, request)
 
     async def _take_notice(self, number: int, conditions: tuple[str, ...], reason: str) -> None:
-        """Keep the notice of another node until its next report."""
+        """Record why another node is not serving, until its next regular report arrives."""
         now = asyncio.get_running_loop().time()
         self.reports.received[number] = ReceivedReport(
             Report((), conditions=conditions), now, reason=reason

@@ -1,8 +1,8 @@
-"""Bounds the memory of loaded contexts. The least recently used ones first unload the beginning of
-their window (`contexts.window.unloaded`) and take appends as before. Later they are dropped.
+"""Limits the memory of loaded contexts. The least recently used contexts first unload the older
+part of their window, which appends do not need. Later they are evicted entirely.
 
-The next use of a dropped context reads its record from the state database. A context is not dropped
-while it has changes that are not stored yet, or while a client follows it.
+An evicted context is read from the state database at its next use. A context is not evicted while
+it has unflushed changes or an open stream.
 """
 
 from collections import OrderedDict
@@ -12,7 +12,8 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
-"""Measured memory of the objects of a context, an item and an extent, without their text."""
+"""Measured memory overhead, excluding text, of a context, a window item, and an entry of
+`Window.extents`."""
 
 Key = tuple[int, str]
 """(shard, id) of a context."""
@@ -60,7 +61,8 @@ class ContextCache:
         self._known: dict[int, Replica] = {}
         self._used = _Queue()
         self._unloaded = _Queue()
-        """The contexts that were not used since their prefix was unloaded."""
+        """The contexts that have not been used since the older part of their window was
+        unloaded."""
 
     @property
     def contexts(self) -> int:
@@ -71,8 +73,8 @@ class ContextCache:
         return self._used.bytes + self._unloaded.bytes
 
     def shrink(self) -> None:
-        """Unload and drop contexts until they fit `bytes_max`. Looks only at these and at those
-        that were used since the last call."""
+        """Unload and evict the least recently used contexts until the rest fit into `bytes_max`.
+        Only contexts that were used since the last call are measured again."""
         self._forget_replaced()
         self._measure_used()
         staying = _Queue()

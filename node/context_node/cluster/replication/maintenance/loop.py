@@ -32,32 +32,34 @@ from context_node.storage.disk import DiskSpace, Worker
 from context_node.storage.errors import StorageError
 
 MARK_SYNC_S = 0.5
-"""Minimum time between two syncs of the log's commit mark. After a power cut, damage to later
-commits looks like a torn write."""
+"""Minimum time between two fsyncs of the file that counts the log's durable commits. After a power
+cut, damage to commits that it has not counted looks like a torn write."""
 
 SPARE_SHARE = 1 / 32
 """Share of a database that may be free pages, unless space is low. New rows use them again."""
 
 SMALL_BYTES = 64 << 10
-"""Neither a shrink nor a checkpoint is worth less than this."""
+"""Minimum number of bytes for which it is worth shrinking or checkpointing a database."""
 
 LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
-"""Size of a flush after which the round pauses, as after purges, and the length of that pause."""
+"""After a flush that is larger than `LONG_FLUSH_BYTES` or purges contexts, maintenance pauses for
+`PAUSE_S` to let requests run."""
 
 INDEXED_BYTES = 512 << 10
-"""Size of the messages that one round adds to a search index that was off."""
+"""Bytes of messages that one maintenance round indexes after search has been turned back on."""
 
 UPLOAD_INTERVALS = 0.2
-"""Intervals between two rounds while files arrive. Many small flushes delay other writes less than
-a few large ones."""
+"""Factor that shortens the maintenance interval during uploads. Many small flushes delay other
+writes less than a few large ones."""
 
 IDLE_INTERVALS = 5
-"""Intervals between two rounds of an idle node. Waking up costs it more than the round."""
+"""Factor that lengthens the maintenance interval on an idle node, where waking up is the main
+cost."""
 
 
 class Maintenance:
-    """The maintenance of one node. `on_error` is called if a state database fails. `phase`: see
-    `CheckpointSchedule`."""
+    """Runs one node's background flushes, checkpoints and cleanup. `on_error` is called if a state
+    database fails. `phase`, in [0, 1), staggers the checkpoints of different nodes."""
 
     def __init__(
         self,
@@ -121,7 +123,8 @@ class Maintenance:
         await self._sync_mark()
 
     async def _sweep_files(self) -> None:
-        """Delete unused contents of files. Ends with the first shard that has some."""
+        """Delete some file contents that no context uses, stopping after the first shard that has
+        any."""
         due = [one for one in self._engine.replicas.values() if one.store.has_files_to_sweep]
         due = [one for one in due if one.is_healthy and not one.flusher.lock.locked()]
         for replica in due:
@@ -136,7 +139,7 @@ class Maintenance:
                 return
 
     async def _shrink(self) -> None:
-        """Go on with the first database that has many free pages."""
+        """Return some free pages to the file system, from the first database that has many."""
         share = 0 if self._space.is_low else SPARE_SHARE
         for replica in self._engine.replicas.values():
             store = replica.store
@@ -149,17 +152,18 @@ class Maintenance:
                 return
 
     def _step_bytes(self) -> int:
-        """How much to delete or to move at once."""
+        """Return how many bytes one cleanup step may delete or move, given the free disk space."""
         return self._fitting(STEP_BYTES, wals=1)
 
     def _fitting(self, size_bytes: int, wals: int) -> int:
-        """A limit for so many WALs, lowered until they take at most a quarter of the free space."""
+        """Lower a WAL size limit so that `wals` such files take at most a quarter of the free
+        space."""
         if (found := self._space.found) is None:
             return size_bytes
         return min(size_bytes, max(SMALL_BYTES, found.free_bytes // (4 * max(1, wals))))
 
     async def _fill_index(self) -> None:
-        """Go on with the first search index that lacks messages."""
+        """Add some missing messages to the first search index that is incomplete."""
         for replica in self._engine.replicas.values():
             if replica.store.is_index_due and replica.is_healthy and not replica.room.is_full:
                 async with replica.flusher.lock:
@@ -176,7 +180,8 @@ class Maintenance:
             await self._worker.run(log.sync_mark)
 
     def _progress(self) -> tuple[int, int, int, int]:
-        """Sums over all replicas that change whenever a round may have work."""
+        """Sum the applied, flushed, durable and last log indexes of all replicas, to detect new
+        work cheaply."""
         applied = stored = durable = last = 0
         self._has_changes = self._has_uploads = False
         for replica in self._engine.replicas.values():
@@ -207,6 +212,7 @@ class Maintenance:
             now if one.flusher.dirty_since is None else one.flusher.dirty_since for one in waiting
         ]
         due = self._flush_schedule.due(list(zip(since, sizes, strict=True)), now)
+        # File chunks are flushed at once, because small flushes delay other writes less.
         due += [
             position
             for position, one in enumerate(waiting)
@@ -215,7 +221,7 @@ class Maintenance:
         limits = self._limits
         if (
             sum(one.machine.changes.pending_bytes for one in replicas) > limits.dirty_bytes_max
-            # A rewrite has few new rows, but its window stays whole until it is stored.
+            # A compaction writes few rows, but its window cannot be unloaded until they are stored.
             or self.cache.bytes > limits.hot_bytes_max + limits.flush_bytes
         ):
             due = list(range(len(waiting)))
@@ -283,8 +289,8 @@ class Maintenance:
                 total = self._watch_log()
 
     def _watch_log(self) -> int:
-        """Return the size of all logs in memory. At twice the limit the disk is too slow, and
-        writes are refused (S2). Changes that are overdue for a flush count too."""
+        """Return the size of all Raft logs in memory. If it exceeds twice the limit, counting
+        overdue flushes, the disk is too slow and the replicas are told to refuse writes (S2)."""
         replicas, limits = self._engine.replicas.values(), self._limits
         total = sum(replica.log_bytes for replica in replicas)
         pending = sum(one.machine.changes.pending_bytes for one in replicas if one.failure is None)

@@ -24,26 +24,29 @@ from context_node.raft import HardState
 from context_node.storage.log.log_store import LogStore
 
 WAL_BYTES_MIN = 256 << 10
-"""Lowest limit of a WAL. Below it, checkpoints would cost much and free little."""
+"""Lower bound for the WAL size that triggers a checkpoint. Below it, checkpoints would cost much
+and free little."""
 
 WAL_SHARE = 0.25
-"""Size of all WALs together, at most, relative to that of their databases."""
+"""Maximum total size of the WALs, as a share of the size of their databases."""
 
 KEPT_ENTRIES = 256
 """Number of entries that a group with several members keeps, so that the next leader can serve
 followers that are slightly behind."""
 
 KEPT_BYTES = 1 << 20
-"""About their maximum size. So many chunks of files would fill the log."""
+"""Approximate size limit of the log entries kept for lagging followers. Without it, `KEPT_ENTRIES`
+file chunks would fill the log."""
 
 
 class FlushSchedule:
-    """`age_s`: maximum time that changes wait. `bytes_max`: size at which they do not wait."""
+    """Spreads the shards' flushes evenly over time. Changes wait at most `age_s`, and are flushed
+    at once when they reach `bytes_max`."""
 
     def __init__(self, age_s: float, bytes_max: int) -> None:
         self._age_s, self._bytes_max = age_s, bytes_max
         self._share = 0.0
-        """Number of flushes that should have happened by now, ahead of `age_s`."""
+        """Number of early flushes that are due now to keep the flushes evenly spread."""
         self._looked_at = 0.0
 
     def due(self, waiting: Sequence[tuple[float, int]], now: float) -> list[int]:
@@ -71,21 +74,22 @@ class FlushSchedule:
 
 
 def wal_limit(database_sizes: Sequence[int], bytes_max: int) -> int:
-    """The `bytes_max` for databases of these sizes in bytes. It is lower while they are small, or
-    their WALs would take more space than their data."""
+    """Return the WAL size that forces a checkpoint, at most `bytes_max`. It is lower for small
+    databases, whose WALs would otherwise take more space than their data."""
     mean = sum(database_sizes) / max(1, len(database_sizes))
     return min(bytes_max, max(WAL_BYTES_MIN, int(mean * WAL_SHARE)))
 
 
 class CheckpointSchedule:
-    """`phase`, in [0, 1): offset of this node's turns from those of other nodes."""
+    """Spreads the shards' checkpoints evenly over time. `phase`, in [0, 1), offsets this node's
+    checkpoints from those of other nodes."""
 
     def __init__(self, phase: float = 0.0) -> None:
         self._phase = phase
         self._seen: dict[int, int] = {}
         self._share = 0.0
-        """Growth of the WALs that has not led to a turn yet, in bytes. At most one turn is owed,
-        however long no database was due."""
+        """Bytes by which the WALs have grown without causing a checkpoint yet. At most one
+        checkpoint's worth is carried over."""
         self._has_begun = False
 
     def due(self, sizes: Mapping[int, int], bytes_max: int) -> list[int]:
@@ -110,6 +114,7 @@ class CheckpointSchedule:
 
     def _grown(self, shard: int, size: int) -> int:
         before = self._seen.get(shard, 0)
+        # A WAL that is smaller than before was restarted by a checkpoint, so all of it is new.
         return size - before if size >= before else size
 
 

@@ -18,18 +18,21 @@ from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.sqlite import PAGE_BYTES
 
 FIRST_AFTER_S = 30.0
-"""Time from a start to the first scrub."""
+"""Delay between the node's start and its first check for corruption."""
 
 RETRY_S, RETRIES_MAX = 60.0, 10
-"""Time after which a replica whose scrub had no result is tried again, and how often."""
+"""Delay between retries, and their maximum number, when a replica's check for corruption was
+inconclusive."""
 
 STEP_PAGES = 256
-"""Pages that one job of the worker reads. Checkpoints wait for it."""
+"""Number of database pages verified in one step. Checkpoints have to wait during a step."""
 
 
 class Scrub:
-    """- `checkpoint`: moves a replica's WAL to its database.
-    - `compare`: compares a replica with those on other nodes. Returns whether that had a result.
+    """Periodically checks all of a node's data for corruption.
+
+    - `checkpoint`: moves a replica's WAL to its database.
+    - `compare`: compares a replica with its peers, and returns whether that was conclusive.
     """
 
     def __init__(
@@ -57,7 +60,8 @@ class Scrub:
             await asyncio.sleep(interval_s)
 
     async def check_all(self, retries: int = 0) -> bool:
-        """Check the log and every replica. Returns whether all had a result."""
+        """Check the log and every replica for corruption. Returns whether every check was
+        conclusive."""
         with suppress(StorageError):  # it fails the engine
             await self._engine.log_job(lambda log: log.scrub())
         pending = list(self._engine.replicas.values())
@@ -72,7 +76,8 @@ class Scrub:
         return False
 
     async def _scrub(self, replica: Replica) -> bool:
-        """Returns whether the replica needs no other try."""
+        """Verify a replica's pages and compare it with its peers. Returns False if this must be
+        retried."""
         try:
             if replica.is_healthy and not await self._checkpoint(replica):
                 return False

@@ -24,9 +24,12 @@ them."""
 
 
 class Vacuum:
-    """`checkpoint` stores a replica, truncates its log as far as possible, and returns whether it
-    was complete. `delay_s`: time from a purge to the vacuum that it causes. `step_bytes`
-    returns the argument of `StateStore.vacuum`."""
+    """Removes the remains of purged contexts from the node's files, in small steps.
+
+    - `checkpoint`: stores a replica, truncates its log, and returns whether it was complete.
+    - `delay_s`: time from a purge to the vacuum that it causes.
+    - `step_bytes`: returns how much may be deleted between two checkpoints.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class Vacuum:
         self._lock = asyncio.Lock()
 
     def note_purge(self) -> None:
-        """Files may hold bytes of a purged context from now on."""
+        """Schedule a vacuum, because the files may now hold remains of a purged context."""
         if self._purged_at is None:
             self._purged_at = self._loop.time()
 
