@@ -352,6 +352,13 @@ class ClusterBootstrap:
             recovered = self.store.bootstrap(log)
             self.connections.become(FIRST_NODE, notes.identity.cluster_id)
             return recovered
+        self._accept_welcome(log, welcome)
+        return recovered
+
+    def _accept_welcome(self, log: LogStore, welcome: Welcome) -> None:
+        """Become a member of the cluster that has accepted this node. Raises `StorageFailed` if the
+        number of shards differs or the data belongs to another cluster."""
+        notes = log.notes
         if (own := self.store.shards.count) != welcome.shards:
             what = (
                 f"the cluster has {welcome.shards} shards, not {own}; start this node with --shards"
@@ -367,7 +374,6 @@ class ClusterBootstrap:
         if (notes.identity.cluster_id, notes.shards) != (welcome.cluster_id, welcome.shards):
             log.adopt_cluster(welcome.cluster_id, welcome.shards)
         self.connections.become(welcome.number, welcome.cluster_id)
-        return recovered
 
     async def _check_is_no_copy(self, notes: LogNotes) -> None:
         """Raise `StoreCopied` if another process runs with a copy of this data directory at this

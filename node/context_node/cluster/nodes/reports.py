@@ -178,18 +178,22 @@ class Reports:
         if report.clock_ms is not None:
             self._clock.hear(peer.node, report.clock_ms)
         self.received[peer.node] = ReceivedReport(report, asyncio.get_running_loop().time())
+        self._update_leaders(peer.node, report)
+
+    def _update_leaders(self, node: int, report: Report) -> None:
+        """Record which shards a node leads, and wake the groups that it no longer leads."""
         for led in report.led:
-            known = self._reported.get(led.shard, (0, 0))
-            if led.term > known[0]:
+            known_term, _ = self._reported.get(led.shard, (0, 0))
+            if led.term > known_term:
                 self.changed.set()
-            if led.term >= known[0]:
-                self._reported[led.shard] = (led.term, peer.node)
+            if led.term >= known_term:
+                self._reported[led.shard] = (led.term, node)
                 for listener in self._led_listeners:
-                    listener(peer.node, led)
+                    listener(node, led)
         if (engine := self._store.engine) is not None:
             # A group may quiesce while its leader stops because of a defect. Nothing else wakes it.
             still_led = {led.shard for led in report.led}
-            following = led_by(engine.replicas.values(), peer.node)
+            following = led_by(engine.replicas.values(), node)
             engine.wake([replica.shard for replica in following if replica.shard not in still_led])
 
     def _on_connection(self, _node: int, is_connected: bool) -> None:

@@ -279,16 +279,7 @@ class Replica:
         if returning(command) and isinstance(command, Returning):
             command = by_reference(command, self.context(command.context_id))
         data = encode_command(command)
-        if not isinstance(command, MakesRoom):
-            self.room.check(command, len(data))
-        if (room := room_bytes()) is not None:
-            added = added_bytes(command, len(data), self.machine, self.context, self.store)
-            if added > max(0, room):
-                raise StorageLimitExceeded("This write does not fit into the storage limit.")
-        queued_bytes = self._proposals.queued_bytes
-        # An empty queue takes a command of any size. Otherwise a large one could never be written.
-        if queued_bytes and queued_bytes + len(data) > self.queued_bytes_max:
-            raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
+        self._check_limits(command, len(data))
         try:
             index, term = self.group.propose(data)
         except NotLeader:
@@ -306,6 +297,20 @@ class Replica:
         self.room.charge(command, len(data))
         self._on_work(self)
         return result
+
+    def _check_limits(self, command: Command, size_bytes: int) -> None:
+        """Raise an error unless a command of this encoded size fits on the disk, into the request's
+        storage limit and into the shard's queue."""
+        if not isinstance(command, MakesRoom):
+            self.room.check(command, size_bytes)
+        if (room := room_bytes()) is not None:
+            added = added_bytes(command, size_bytes, self.machine, self.context, self.store)
+            if added > max(0, room):
+                raise StorageLimitExceeded("This write does not fit into the storage limit.")
+        queued_bytes = self._proposals.queued_bytes
+        # An empty queue takes a command of any size. Otherwise a large one could never be written.
+        if queued_bytes and queued_bytes + size_bytes > self.queued_bytes_max:
+            raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
 
     def rules_in_force(self, rules: Rules) -> Rules:
         """Return `rules` limited to the newest revision of the compaction rules that every member
@@ -456,12 +461,32 @@ class Replica:
             adopt(self.machine, copied[0])
             self.used.update(dict.fromkeys(copied[0].contexts))  # The cache must measure it again.
             result, event = copied[1]
-        audit = self.machine.changes.audit
-        if len(audit) > recorded and is_own and self.shard != SYSTEM_SHARD:
-            for erasure in audit[recorded:]:
+        if is_own:
+            self._report_erasures_and_usage(recorded, charged)
+        self._notify(command, event)
+        is_long = copied is not None or self._loaded_bytes > LOADED_BYTES_MAX
+        self._pause_if_costly(command, is_long=is_long, reads_rows=reads_rows)
+        if reads_rows or (is_long and self._can_flush_quickly()):
+            # Readers take earlier messages and windows from the database. And only a window that
+            # is stored can leave memory.
+            self.applied_index, self.applied_term = index, term
+            self.flusher.flush()
+        if proposal is not None and is_own and not proposal.result.done():
+            proposal.result.set_result(result)
+        return True
+
+    def _report_erasures_and_usage(self, first_event: int, first_charge: int) -> None:
+        """Log the pending audit events and count the pending token usage, from these positions on.
+        Only the proposer calls this, so that each is reported once in the cluster."""
+        changes = self.machine.changes
+        if self.shard != SYSTEM_SHARD:
+            for erasure in changes.audit[first_event:]:
                 log_erasure(*erasure)
-        for charge in self.machine.changes.charges[charged:] if is_own else ():
+        for charge in changes.charges[first_charge:]:
             count_charge(charge)
+
+    def _notify(self, command: Command, event: Event | None) -> None:
+        """Tell the rest of the node what an applied command has changed."""
         if event is not None:
             self._on_event(self, event)
         elif may_have_erased_text(command, self.machine):
@@ -470,19 +495,16 @@ class Replica:
             self._on_event(self, Event("configured", command.context_id))
         elif type(command) is Compare:
             self._compared = command.mark
-        is_long = copied is not None or self._loaded_bytes > LOADED_BYTES_MAX
+
+    def _pause_if_costly(self, command: Command, *, is_long: bool, reads_rows: bool) -> None:
+        """Give other requests time after an expensive command or many appended messages (S1)."""
         self._appended += len(command.messages) if type(command) is AppendMessages else 0
         needs_rest = is_long or self._appended > APPENDED_MAX
         if self._pace is not None and (reads_rows or needs_rest):
             self._pace.pause(self.shard, is_long=needs_rest)
-        if reads_rows or (is_long and not (self.flusher.lock.locked() or self.flusher.steps())):
-            # Readers take earlier messages and windows from the database. And only a window that
-            # is stored can leave memory.
-            self.applied_index, self.applied_term = index, term
-            self.flusher.flush()
-        if proposal is not None and is_own and not proposal.result.done():
-            proposal.result.set_result(result)
-        return True
+
+    def _can_flush_quickly(self) -> bool:
+        return not (self.flusher.lock.locked() or self.flusher.steps())
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
         """Whether a command cannot be applied yet. If it would block the event loop for long, this

@@ -218,12 +218,7 @@ class Maintenance:
             for position, one in enumerate(waiting)
             if one.machine.changes.files.chunks and position not in due
         ]
-        limits = self._limits
-        if (
-            sum(one.machine.changes.pending_bytes for one in replicas) > limits.dirty_bytes_max
-            # A compaction writes few rows, but its window cannot be unloaded until they are stored.
-            or self.cache.bytes > limits.hot_bytes_max + limits.flush_bytes
-        ):
+        if self._is_short_of_memory(replicas):
             due = list(range(len(waiting)))
         for position in due:
             replica = waiting[position]
@@ -232,6 +227,14 @@ class Maintenance:
                 self.dirty_bytes -= sizes[position]
                 await self.flush(replica)
                 self._watch_log()
+
+    def _is_short_of_memory(self, replicas: list[Replica]) -> bool:
+        """Whether unflushed changes hold so much memory that all shards must be flushed now."""
+        limits = self._limits
+        pending_bytes = sum(one.machine.changes.pending_bytes for one in replicas)
+        # A compaction writes few rows, but its window cannot be unloaded until they are stored.
+        is_cache_overfull = self.cache.bytes > limits.hot_bytes_max + limits.flush_bytes
+        return pending_bytes > limits.dirty_bytes_max or is_cache_overfull
 
     async def flush(self, replica: Replica) -> None:
         """Write a replica's changes to its database, unless it has stopped."""
