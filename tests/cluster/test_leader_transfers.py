@@ -186,7 +186,7 @@ def test_p4_a_single_node_responds_to_a_write_that_its_log_lost(tmp_path: Path) 
         command: Any = None
         result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         alone._proposals.add(alone.group.last_index + 7, Proposal(1, command, 1, result))
-        alone._proposals.outlive(alone.ticks)
+        alone._proposals.note_step_down(alone.ticks)
         with pytest.raises(OutcomeUnknown):
             await result
         await cluster.stop()
@@ -255,7 +255,7 @@ def test_p4_a_lost_transfer_is_tried_again(tmp_path: Path, reason: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("target", "attempts"), [("dead", 1), ("deaf", moves.TRANSFER_ASKS)])
+@pytest.mark.parametrize(("target", "attempts"), [("dead", 1), ("deaf", moves.TRANSFER_ATTEMPTS)])
 def test_p4_a_shard_takes_writes_while_transfers_of_its_leadership_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str, attempts: int
 ) -> None:

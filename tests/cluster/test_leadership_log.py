@@ -63,7 +63,7 @@ def test_the_reason_of_a_lost_leadership(
     stub, leaderships = Replica(), Leaderships()
     replica: Any = stub
     leaderships.note(replica, 1, Role.LEADER)
-    leaderships.hands_over(replica, 2)
+    leaderships.note_transfer(replica, 2)
     stub.term, stub.vote, stub.ticks, stub.members.voters = term, vote, ticks, voters
     leaderships.note(replica, leader, Role.FOLLOWER)
     # Later news of the group does not count again.
@@ -81,8 +81,8 @@ def test_a_log_line_names_a_few_shards_and_counts_many(caplog: pytest.LogCapture
                 replica.shard = shard
                 leaderships.note(replica, 1, Role.LEADER)
                 leaderships.note(replica, 0, Role.FOLLOWER)
-            leaderships.tell(logging.getLogger("contextstore.cluster"))
-            leaderships.tell(logging.getLogger("contextstore.cluster"))
+            leaderships.log_losses(logging.getLogger("contextstore.cluster"))
+            leaderships.log_losses(logging.getLogger("contextstore.cluster"))
     assert [
         record.getMessage().split(":")[0].removeprefix("gave up the leadership of ")
         for record in caplog.records

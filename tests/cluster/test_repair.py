@@ -85,7 +85,7 @@ def test_time_without_a_majority_makes_no_node_overdue(tmp_path: Path) -> None:
 
         await until(is_quorum_lost)
         before = dict(watch.unreachable_s())
-        watch._looked_at -= members_watch.LOOK_S_MAX
+        watch._looked_at -= members_watch.CHECK_GAP_S_MAX
         watch.note_links()
         assert watch.unreachable_s() == before
         await cluster.stop()

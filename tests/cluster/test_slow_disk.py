@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_node._native import sync_file
-from context_node.cluster.nodes.moves import FITNESS_LOOK_S
+from context_node.cluster.nodes.moves import FITNESS_CHECK_S
 from context_node.state.api.errors import OutcomeUnknown
 from context_node.storage.disk import SLOW_DISK_HELD_S, DiskWatch
 from support.api.service_calls import append
@@ -100,7 +100,7 @@ def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(
 
         await until(all_are_slow)
         caplog.clear()
-        for _ in range(int(FITNESS_LOOK_S / 0.05) + 1):  # Until each node has looked once.
+        for _ in range(int(FITNESS_CHECK_S / 0.05) + 1):  # Until each node has looked once.
             await write(node)
         # The first slow node may have begun a transfer that ends only now. But no node begins one.
         assert "transferring" not in caplog.text

@@ -7,13 +7,13 @@ from typing import Any, cast
 
 import pytest
 
-from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS, Proposal, Proposals
+from context_node.cluster.replication.pending import STEP_DOWN_WAIT_ELECTIONS, Proposal, Proposals
 from context_node.state.api.errors import OutcomeUnknown
 from context_node.state.api.results import CommandResult
 from context_node.state.shard.commands import NEWEST_RULES, Tombstone
 
 ELECTION = 10
-OUTLIVE = OUTLIVE_ELECTIONS * ELECTION
+OUTLIVE = STEP_DOWN_WAIT_ELECTIONS * ELECTION
 DONE = cast(CommandResult, "a result")
 
 
@@ -63,7 +63,7 @@ def test_p4_writes_wait_for_a_while_after_their_leader_steps_down() -> None:
     def check() -> None:
         waiting, early, late = Proposals(), proposal(1), proposal(3)
         waiting.add(7, early)
-        waiting.outlive(100)
+        waiting.note_step_down(100)
         assert waiting.queued_bytes == 0
         waiting.tick(110, ELECTION)
         # The replica leads again and is replaced again. The time of each write starts when its own
@@ -72,7 +72,7 @@ def test_p4_writes_wait_for_a_while_after_their_leader_steps_down() -> None:
         assert waiting.queued_bytes == 10
         waiting.tick(100 + OUTLIVE - 1, ELECTION)
         assert not early.result.done()
-        waiting.outlive(120)
+        waiting.note_step_down(120)
         waiting.tick(100 + OUTLIVE, ELECTION)
         assert is_unknown(early) and not late.result.done()
         waiting.tick(120 + OUTLIVE, ELECTION)
@@ -85,7 +85,7 @@ def test_writes_have_no_time_limit_while_their_leader_leads() -> None:
     def check() -> None:
         waiting, old, new = Proposals(), proposal(1), proposal(3)
         waiting.add(7, old)
-        waiting.outlive(0)
+        waiting.note_step_down(0)
         waiting.add(8, new)
         waiting.tick(OUTLIVE, ELECTION)
         waiting.tick(100 * OUTLIVE, ELECTION)
@@ -99,7 +99,7 @@ def test_p4_a_write_whose_index_is_used_again_was_truncated() -> None:
     def check() -> None:
         waiting, truncated, own = Proposals(), proposal(1), proposal(3)
         waiting.add(7, truncated)
-        waiting.outlive(0)
+        waiting.note_step_down(0)
         waiting.add(7, own)
         assert is_unknown(truncated) and waiting.at(7) is own and waiting.queued_bytes == 10
 

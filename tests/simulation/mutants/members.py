@@ -101,8 +101,8 @@ MUTANTS = (
         (
             (
                 ENGINE,
-                "        self._address(replica.shard, ready.messages)\n",
-                "        self._address(replica.shard, ready.messages)\n"
+                "        self._add_to_outbox(replica.shard, ready.messages)\n",
+                "        self._add_to_outbox(replica.shard, ready.messages)\n"
                 "        if ready.soft_state is not None and ready.soft_state[1] == 1:\n"
                 "            replica.group.campaign()\n",
             ),

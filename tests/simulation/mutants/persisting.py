@@ -57,8 +57,8 @@ MUTANTS = (
         (
             (
                 ENGINE,
-                "            self._drain(replica, number)\n        self._post()",
-                "            self._drain(replica, replica.held._newest_record)\n        self._post()",
+                "            self._drain(replica, number)\n        self._send_outbox()",
+                "            self._drain(replica, replica.held._newest_record)\n        self._send_outbox()",
             ),
         ),
     ),

@@ -102,10 +102,10 @@ MUTANTS = (
         (
             (
                 REPLICA,
-                "            self._proposals.outlive(self.ticks)\n",
+                "            self._proposals.note_step_down(self.ticks)\n",
                 "            for index, one in self._proposals._waiting.items():\n                if not one.result.done():\n"
                 "                    result, _ = self.machine.apply(index, one.command, found_for(one.command, self.machine, self.context, self.store))\n"
-                "                    one.result.set_result(result)\n            self._proposals.outlive(self.ticks)\n",
+                "                    one.result.set_result(result)\n            self._proposals.note_step_down(self.ticks)\n",
             ),
         ),
     ),

@@ -34,7 +34,7 @@ from context_node.state.shard.cluster_state import (
 )
 from context_node.storage.databases.rows import StateDigest
 
-LOOK_TIMEOUT_S = 2.0
+STATUS_TIMEOUT_S = 2.0
 """Maximum time that a node has to report its status."""
 
 COMPARE_TIMEOUT_S = 20.0
@@ -79,7 +79,7 @@ class ClusterAdmin:
         self.reports.changed.clear()
 
     async def get_cluster(self) -> ClusterView:
-        """Ask every member for its status. Takes `LOOK_TIMEOUT_S` if one does not respond."""
+        """Ask every member for its status. Takes `STATUS_TIMEOUT_S` if one does not respond."""
         members = self.members.all()
         statuses = await asyncio.gather(*(self._status(node.number) for node in members))
         alive = {status.number: status for status in statuses if status is not None}
@@ -97,11 +97,11 @@ class ClusterAdmin:
         """Fetch a node's status; None if it does not respond. An unreachable node is asked through
         other nodes, so that every node gives the same view."""
         with suppress(ApiError):
-            return await self.endpoint.call(number, rpc.describe, timeout_s=LOOK_TIMEOUT_S)
-        for way in self.reports.ways_to(number):
+            return await self.endpoint.call(number, rpc.describe, timeout_s=STATUS_TIMEOUT_S)
+        for way in self.reports.relays_to(number):
             with suppress(ApiError):
                 return await self.endpoint.call(
-                    way, rpc.describe_other, number, timeout_s=LOOK_TIMEOUT_S
+                    way, rpc.describe_other, number, timeout_s=STATUS_TIMEOUT_S
                 )
         return None
 
@@ -171,7 +171,7 @@ class ClusterAdmin:
 
     async def _policies(self, node: NodeRecord) -> NodePolicies:
         try:
-            return await self.endpoint.call(node.number, rpc.policies, timeout_s=LOOK_TIMEOUT_S)
+            return await self.endpoint.call(node.number, rpc.policies, timeout_s=STATUS_TIMEOUT_S)
         except ApiError:
             return NodePolicies(node.number, node.name, False, 0, {})
 
@@ -222,7 +222,7 @@ class ClusterAdmin:
         while loop.time() < until:
             try:
                 found = await self.endpoint.call(
-                    node, rpc.digest, shard, mark, timeout_s=LOOK_TIMEOUT_S
+                    node, rpc.digest, shard, mark, timeout_s=STATUS_TIMEOUT_S
                 )
             except ApiError:
                 found = None

@@ -143,7 +143,7 @@ class Heartbeat:
                 engine.has_new_leader = False
                 self.reports.report_due.set()
                 self.reports.changed.set()
-            engine.leaderships.tell(logger)
+            engine.leaderships.log_losses(logger)
             self.raft_messages.tick()
 
     async def run_reports(self) -> None:

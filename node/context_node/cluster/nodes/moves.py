@@ -44,7 +44,7 @@ logger = logging.getLogger("contextstore.cluster")
 
 TRANSFER_TIMEOUT_S = 20.0
 
-TRANSFER_ASKS = 3
+TRANSFER_ATTEMPTS = 3
 """Maximum number of attempts to transfer a leadership to one node. Raft aborts each after an
 election timeout, during which the shard takes no writes."""
 
@@ -55,7 +55,7 @@ writes."""
 HAND_OVER_AGAIN_S = 0.05
 """Interval between attempts to transfer leaderships that no follower has taken over."""
 
-FITNESS_LOOK_S = 0.5
+FITNESS_CHECK_S = 0.5
 """Interval between checks whether this node is fit to lead."""
 
 
@@ -249,7 +249,7 @@ class LeaderTransfers:
         leads.
 
         The shard takes no writes during an attempt. So there is none while the voter is silent, and
-        there are at most `TRANSFER_ASKS`.
+        there are at most `TRANSFER_ATTEMPTS`.
         """
         if self.reports.find_leader(shard) == node:
             return
@@ -264,7 +264,7 @@ class LeaderTransfers:
         until, asks, asks_at = now + TRANSFER_TIMEOUT_S, 0, now
         while leader.leads:
             status, now = leader.group.status(), self._loop.time()
-            if now > until or (asks == TRANSFER_ASKS and not status.transferee):
+            if now > until or (asks == TRANSFER_ATTEMPTS and not status.transferee):
                 raise Unavailable(
                     f"The leadership of shard {shard} was not taken over; try again.",
                     retry_after_s=1,
@@ -305,14 +305,14 @@ class LeaderTransfers:
             await asyncio.sleep(0.01)
         if self.store.engine is not None:
             # The heartbeat normally logs this, but it has ended.
-            self.store.engine.leaderships.tell(logger)
+            self.store.engine.leaderships.log_losses(logger)
 
     async def run_fitness_watch(self) -> None:
         """While this node's disk is full or slow, or its clock is skewed, transfer its leaderships
         to nodes that are better off. Without such a node, no leadership moves."""
         before = ""
         while True:
-            await asyncio.sleep(FITNESS_LOOK_S)
+            await asyncio.sleep(FITNESS_CHECK_S)
             why, spared = self._unfitness()
             if why != before:
                 self.reports.changed.set()

@@ -153,7 +153,7 @@ class Reports:
         """The numbers of the other nodes that reported a slow disk."""
         return [node for node, received in self.received.items() if received.report.has_slow_disk]
 
-    def ways_to(self, number: int) -> list[int]:
+    def relays_to(self, number: int) -> list[int]:
         """The connected nodes that reported a connection to node `number`."""
         return [
             node

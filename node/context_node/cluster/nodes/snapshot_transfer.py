@@ -26,7 +26,7 @@ logger = logging.getLogger("contextstore.cluster")
 SNAPSHOT_KEPT_S = 60.0
 """Time without a request for a chunk after which a snapshot is removed."""
 
-SNAPSHOT_LOOK_S = 0.25
+SNAPSHOT_CHECK_S = 0.25
 """Interval between checks for followers that need a snapshot. Each check wakes an idle node."""
 
 PULLS_AT_ONCE = 2
@@ -66,7 +66,7 @@ class SnapshotTransfers:
     async def run_snapshots(self) -> None:
         """Take the snapshots that followers need, and remove those that are no longer requested."""
         while True:
-            await asyncio.sleep(SNAPSHOT_LOOK_S)
+            await asyncio.sleep(SNAPSHOT_CHECK_S)
             for replica in self._store.shards.all():
                 if replica.is_quiesced:
                     continue  # its followers are up to date

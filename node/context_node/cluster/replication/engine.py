@@ -142,7 +142,7 @@ class Engine:
             self._drain(replica)
         # A leader may send entries before its own fsync (P3). Messages that must wait for the disk
         # are in `replica.held`, not in the outbox.
-        self._post()
+        self._send_outbox()
         self.writer.commit()
 
     def tick(self) -> dict[int, list[QuiesceNotice]]:
@@ -180,7 +180,7 @@ class Engine:
                 replica.is_quiesced = True
             else:
                 awake.append(notice.shard)
-        self._post()
+        self._send_outbox()
         self.writer.commit()
         return awake
 
@@ -243,7 +243,7 @@ class Engine:
         that is not a voter, is already taking over, or if the replica has just stopped."""
         with suppress(Unavailable), replica.guarding():
             if replica.group.transfer_leader(to):
-                self.leaderships.hands_over(replica, to)
+                self.leaderships.note_transfer(replica, to)
                 self.queue(replica)
                 return True
         return False
@@ -260,14 +260,14 @@ class Engine:
                 except Exception as error:
                     replica.stop(error)
 
-    def _post(self) -> None:
+    def _send_outbox(self) -> None:
         """Send the queued Raft messages, in one batch for each node."""
         if self._outbox:
             outbox, self._outbox = self._outbox, {}
             for node, messages in outbox.items():
                 self._send(node, messages)
 
-    def _address(self, shard: int, messages: list[OutgoingMessage]) -> None:
+    def _add_to_outbox(self, shard: int, messages: list[OutgoingMessage]) -> None:
         for to, message in messages:
             self._outbox.setdefault(host_node(to), []).append((shard, message))
 
@@ -281,7 +281,7 @@ class Engine:
         try:
             if persisted is not None:
                 group.persisted(persisted)
-                self._address(replica.shard, replica.held.release(persisted))
+                self._add_to_outbox(replica.shard, replica.held.release(persisted))
             if replica.deferred:
                 replica.apply((), self._loop.time())
             replica.reads.ask(self._boot, replica.ticks)
@@ -319,10 +319,10 @@ class Engine:
             return False
         if targets := ready.snapshot_targets:
             replica.announced.note([to for to, _index in targets], replica.ticks)
-        self._address(replica.shard, ready.messages)
+        self._add_to_outbox(replica.shard, ready.messages)
         if after := ready.messages_after_persist:
             record = ready.number if ready.log_record else 0
-            self._address(
+            self._add_to_outbox(
                 replica.shard, replica.held.hold(after, record, replica.group.persisted_number)
             )
         return True
@@ -332,7 +332,7 @@ class Engine:
         commits."""
         for replica, number in promises:
             self._drain(replica, number)
-        self._post()
+        self._send_outbox()
         self.writer.commit()
 
     # --- the log ------------------------------------------------------------------------------
@@ -457,7 +457,7 @@ class LogWriter:
             self._is_closing_batch = True
             self._records_seen, self._quiet_turns, self._opened_at = (
                 len(self._gathered),
-                -JOINING_TURNS if self._lets_one_join() else 0,
+                -JOINING_TURNS if self._wake_one_waiter() else 0,
                 self._loop.time(),
             )
             self._loop.call_soon(self._close_batch)
@@ -531,7 +531,7 @@ class LogWriter:
             async with asyncio.timeout(timeout_s):
                 await opened
 
-    def _lets_one_join(self) -> bool:
+    def _wake_one_waiter(self) -> bool:
         while self._joining:
             opened = self._joining.popleft()
             if not opened.done():

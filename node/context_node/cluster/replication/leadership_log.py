@@ -62,7 +62,7 @@ class Leaderships:
         self._led: dict[int, _Tenure] = {}
         self._unlogged: dict[Loss, list[int]] = {}
 
-    def hands_over(self, replica: Replica, to: int) -> None:
+    def note_transfer(self, replica: Replica, to: int) -> None:
         """Record that this leader was asked to transfer its leadership to the replica `to`."""
         if (tenure := self._led.get(replica.shard)) is not None:
             tenure.asked[to] = replica.ticks
@@ -99,7 +99,7 @@ class Leaderships:
         """Stop tracking a replica that was removed from the engine."""
         self._led.pop(replica.shard, None)
 
-    def tell(self, logger: logging.Logger) -> None:
+    def log_losses(self, logger: logging.Logger) -> None:
         """Log the leaderships lost since the last call, in one line for each reason."""
         if not self._unlogged:
             return

@@ -27,7 +27,7 @@ from context_node.state.api.errors import OutcomeUnknown, Unavailable
 from context_node.state.api.results import CommandResult
 from context_node.state.shard.commands import Command
 
-OUTLIVE_ELECTIONS = 3
+STEP_DOWN_WAIT_ELECTIONS = 3
 """Election timeouts that a write waits for its entry after its leader stepped down. By then there
 is a new leader, unless no majority is left or its votes are split repeatedly."""
 
@@ -65,7 +65,7 @@ class Proposals:
     def __init__(self) -> None:
         self.queued_bytes = 0
         self._waiting: dict[int, Proposal] = {}
-        self._have_outlived = False
+        self._has_stepped_down = False
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -91,21 +91,21 @@ class Proposals:
         if proposal.since is None:
             self.queued_bytes -= proposal.size
 
-    def outlive(self, tick: int) -> None:
+    def note_step_down(self, tick: int) -> None:
         """Start the timeout of the pending writes, because this leader has stepped down. The next
         leader may still commit them."""
         for proposal in self._waiting.values():
             if proposal.since is None:
                 proposal.since = tick
-                self._have_outlived = True
+                self._has_stepped_down = True
         self.queued_bytes = 0
 
     def tick(self, tick: int, election_ticks: int) -> None:
         """Fail writes that have waited too long since their leader stepped down. Without a new
         leader nothing is committed, and they would wait forever."""
-        if not self._have_outlived:
+        if not self._has_stepped_down:
             return
-        limit = OUTLIVE_ELECTIONS * election_ticks
+        limit = STEP_DOWN_WAIT_ELECTIONS * election_ticks
         late = [
             index
             for index, one in self._waiting.items()
@@ -113,7 +113,7 @@ class Proposals:
         ]
         for index in late:
             _give_up(self._waiting.pop(index))
-        self._have_outlived = any(one.since is not None for one in self._waiting.values())
+        self._has_stepped_down = any(one.since is not None for one in self._waiting.values())
 
     def give_up(self) -> None:
         """Fail all pending writes with `outcome_unknown`."""
@@ -179,9 +179,9 @@ class PendingReads:
         for index, context in states:
             for reader in self._asked.pop(context, (0, []))[1]:
                 self._ahead.append((index, reader))
-        self.let_go(applied)
+        self.release(applied)
 
-    def let_go(self, applied: int) -> None:
+    def release(self, applied: int) -> None:
         """Resume the reads whose read index is at most `applied`."""
         if not self._ahead:
             return

@@ -389,7 +389,7 @@ class Replica:
         """Handle a change of this replica's Raft role. If it no longer leads, its pending writes
         start to time out."""
         if role != Role.LEADER:
-            self._proposals.outlive(self.ticks)
+            self._proposals.note_step_down(self.ticks)
 
     def apply(self, committed: Sequence[CommittedEntry], now: float) -> None:
         """Apply committed entries in order and complete the writes that this replica proposed."""
@@ -418,7 +418,7 @@ class Replica:
         if committed:
             self.is_batch_due = False
             self.group.applied(self.applied_index)
-            self.reads.let_go(self.applied_index)
+            self.reads.release(self.applied_index)
             self.flusher.note_changes(now)
 
     def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:

@@ -33,7 +33,7 @@ PARTITIONED_S = 10.0
 """How long a member must be reachable only from other nodes before that counts as a network
 partition. A member that has just restarted does not connect to all nodes at once."""
 
-LOOK_S_MAX = 5.0
+CHECK_GAP_S_MAX = 5.0
 """Maximum time that one check adds to a member's downtime. If this process was stalled, it cannot
 know whether the member was down during the stall."""
 
@@ -88,7 +88,7 @@ class MembersWatch:
             elif self.connections.is_connected(node.number):
                 received = self.reports.received.get(node.number)
                 known = () if received is None else received.report.conditions
-            elif self.reports.ways_to(node.number):
+            elif self.reports.relays_to(node.number):
                 known = ()  # the nodes that reach it report its conditions
             else:
                 known = (self.absence(node).condition,)
@@ -121,7 +121,9 @@ class MembersWatch:
     def note_links(self) -> None:
         """Update how long each member has been partitioned or unreachable. Call this regularly."""
         now = self._loop.time()
-        passed_s = min(now - self._looked_at, LOOK_S_MAX) if self._is_led(SYSTEM_SHARD) else 0.0
+        passed_s = (
+            min(now - self._looked_at, CHECK_GAP_S_MAX) if self._is_led(SYSTEM_SHARD) else 0.0
+        )
         self._looked_at = now
         # A member that has just become unreachable starts at 0.
         self._unreachable_s = {
@@ -132,7 +134,8 @@ class MembersWatch:
         self._cut_since = {
             node.number: self._cut_since.get(node.number, now)
             for node in self.members.others()
-            if not self.connections.is_connected(node.number) and self.reports.ways_to(node.number)
+            if not self.connections.is_connected(node.number)
+            and self.reports.relays_to(node.number)
         }
 
     def unreachable_s(self) -> dict[int, float]:
@@ -181,7 +184,7 @@ class MembersWatch:
 
     def _is_reached(self, number: int) -> bool:
         """Whether this node or another one has a connection to a member."""
-        return self.connections.is_connected(number) or bool(self.reports.ways_to(number))
+        return self.connections.is_connected(number) or bool(self.reports.relays_to(number))
 
     def _has_lost_data(self, node: NodeRecord) -> bool:
         """Whether a node has rejoined with an empty disk: a newer member has its name and host."""

@@ -143,7 +143,7 @@ def _shard(shard: int, alive: Mapping[int, NodeStatus]) -> ShardView:
         known = max(reported, key=lambda replica: (replica.applied, replica.term), default=None)
         if known is None:
             return ShardView(shard, is_system, None, 0, 0, False, 0, [])
-        blind = [_blind(one, known) for one in (*known.voters, *known.learners)]
+        blind = [_without_progress(one, known) for one in (*known.voters, *known.learners)]
         return ShardView(shard, is_system, None, known.term, known.applied, False, 0, blind)
     progress = {one.replica_id: one for one in leader.followers}
     replicas = [
@@ -199,7 +199,7 @@ def _is_replicated(shard: ShardView, wanted: int) -> bool:
     return len(voters) >= wanted and all(one.is_caught_up for one in voters)
 
 
-def _blind(replica_id: int, known: ReplicaStatus) -> ReplicaView:
+def _without_progress(replica_id: int, known: ReplicaStatus) -> ReplicaView:
     return ReplicaView(replica_id, host_node(replica_id), replica_id in known.voters, False, 0)
 
 

@@ -80,8 +80,8 @@ class ContextCache:
         staying = _Queue()
         while self.bytes + staying.bytes > self._bytes_max and self.contexts:
             # Idle contexts must not take all room from those whose readers need whole windows.
-            is_folding = self._used.bytes > self._bytes_max // 2 or not self._unloaded.sizes
-            queue = self._used if is_folding else self._unloaded
+            should_unload = self._used.bytes > self._bytes_max // 2 or not self._unloaded.sizes
+            queue = self._used if should_unload else self._unloaded
             key = next(iter(queue.sizes))
             queue.remove(key)
             replica, context_id = self._replicas[key[0]], key[1]
@@ -89,7 +89,7 @@ class ContextCache:
             if context is None:
                 continue
             dirty = replica.machine.changes.contexts
-            if is_folding:
+            if should_unload:
                 self._unload(replica, context)
                 self._unloaded.add(key, context_bytes(context))
             elif context_id not in dirty and context_id not in replica.followed:
