@@ -283,7 +283,7 @@ def test_p4_a_shard_takes_writes_while_transfers_of_its_leadership_fail(
             await append_to(leader, f"text {written}")
             written += 1
             await asyncio.wait([transferring], timeout=0.02)
-        with pytest.raises(Unavailable, match="not taken over"):
+        with pytest.raises(Unavailable, match="did not take over"):
             await transferring
         assert written
         assert len(begun) <= attempts if target == "dead" else len(begun) == attempts
@@ -331,7 +331,7 @@ def test_a_transfer_times_out_without_ticks(
         for node in cluster.nodes:
             stop_ticks(node)
         ignore_transfers(other)
-        with pytest.raises(Unavailable, match="not taken over"):
+        with pytest.raises(Unavailable, match="did not take over"):
             await cluster_parts(leader).leader_transfers.transfer_leader(
                 0, cluster_parts(other).members.number
             )

@@ -266,7 +266,7 @@ class LeaderTransfers:
             status, now = leader.group.status(), self._loop.time()
             if now > until or (asks == TRANSFER_ATTEMPTS and not status.transferee):
                 raise Unavailable(
-                    f"The leadership of shard {shard} was not taken over; try again.",
+                    f"Node {node} did not take over the leadership of shard {shard}; try again.",
                     retry_after_s=1,
                 )
             # Raft resets `recent_active` of every member at the end of each election timeout.

@@ -108,7 +108,8 @@ class Flusher:
             if isinstance(error, StorageCorrupt):
                 raise
             raise Unavailable(
-                "The disk refuses a write that this read needs; try again later.", retry_after_s=1
+                "The node cannot write to its disk, which this read requires; try again later.",
+                retry_after_s=1,
             ) from error
 
     async def prepare(self, after_slice: Callable[[], object] = lambda: None) -> None:

@@ -354,7 +354,7 @@ class ReplicaStore:
             return
         status = replica.group.status()
         self._on_purge(shard)
-        engine.remove(replica, "This replica starts over; try again shortly.")
+        engine.remove(replica, "This replica is restarting; try again shortly.")
 
         def keep_vote(log: LogStore) -> None:
             commit = max(min(status.commit, status.persisted), replica.flusher.durable_index)

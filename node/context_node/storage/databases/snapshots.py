@@ -66,7 +66,7 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
             raise SnapshotRefused(f"not a manifest: {error}") from error
         chunks = -(-manifest.size_bytes // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else -1
         if not 0 < chunks == len(manifest.checksums) <= CHUNKS_MAX or manifest.index < 1:
-            raise SnapshotRefused("the manifest contradicts itself")
+            raise SnapshotRefused("the manifest has an invalid size, number of chunks or index")
         return manifest
 
 
