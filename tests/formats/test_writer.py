@@ -13,7 +13,6 @@ import pytest
 from context_windows.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
 from context_windows.formats.writing.cache_breakpoints import RECALLED
 from context_windows.formats.writing.media_filter import MediaFilter
-from context_windows.messages.parts import CALL, to_pieces
 from context_windows.messages.rewrites import Rewrite
 from formats.conversations import conversations
 from formats.replays.targets import MODELS
@@ -33,7 +32,7 @@ class Caller:
 
     def __init__(self, *arguments: Any, **settings: Any) -> None:
         self._first = begin(*arguments, **settings)
-        self.beginnings = self.moves = 0
+        self.beginnings = 0
         self._begin()
 
     def _begin(self) -> None:
@@ -42,14 +41,6 @@ class Caller:
         self._fields: Json = {}
         self._elements: list[Any] = []
         self._omitted: list[Json] = []
-
-    def move(self, messages: list[Json]) -> None:
-        """Go on with a writer that another node has restored, if it can."""
-        if self.position and (saved := self.writer.saved()):
-            pieces = (piece for each in messages[: self.position] for piece in to_pieces(each))
-            call_ids = [piece.call_id for piece in pieces if piece.kind == CALL]
-            if restored := self._first.restored(saved, call_ids):
-                self.writer, self.moves = restored, self.moves + 1
 
     def read(self, messages: list[Json]) -> ProviderWindow:
         step = self.writer.write(messages[self.position :])
@@ -145,7 +136,7 @@ def made_up(random: Random) -> list[Json]:
 @pytest.mark.generated
 @pytest.mark.parametrize("format", FORMATS)
 def test_any_slices_give_the_request_that_is_written_from_nothing(format: str) -> None:
-    finalized = moves = 0
+    finalized = 0
     for seed in range(examples(250)):
         random = Random(f"{format} {seed}")
         messages = made_up(random)
@@ -164,10 +155,8 @@ def test_any_slices_give_the_request_that_is_written_from_nothing(format: str) -
             if random.random() < 0.2:  # The last message is still open, and has another form.
                 window[-1] = {"metadata": {}, **random.choice(RARE), "seq": window[-1]["seq"]}
             assert caller.read(window) == write_window(window, *arguments, **settings), (seed, end)
-            if seed % 2:
-                caller.move(window)
-        finalized, moves = finalized + caller.position, moves + caller.moves
-    assert finalized and moves
+        finalized += caller.position
+    assert finalized
 
 
 def ui_call(number: int) -> Json:

@@ -1,4 +1,4 @@
-"""The key of tickets and checkpoints on a node without a cluster secret."""
+"""The key of tickets on a node without a cluster secret."""
 
 from pathlib import Path
 

@@ -110,14 +110,13 @@ async def live_through(
         note_counts(node, seen)
     assert {name for name in formats.FORMATS if seen[name]} == set(formats.FORMATS)
     assert seen["only_new"] > seen["reads"] / 3, seen
-    assert seen["restores"], seen
     assert seen["hits"] > seen["reads"] / 3, seen
     return seen
 
 
 def note_counts(node: NodeLife, seen: Counter[str]) -> None:
     counts = node.node.windows.counts
-    seen.update(hits=counts.hits, evictions=counts.evictions, restores=counts.restores)
+    seen.update(hits=counts.hits, evictions=counts.evictions)
 
 
 @asynccontextmanager

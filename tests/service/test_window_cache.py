@@ -10,7 +10,6 @@ import pytest
 
 from context_node.service import preparation
 from context_node.service.windows import rendering
-from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_cache import WindowCache
 from context_node.state.api.requests import Append, PutContext, ReadWindow
@@ -156,7 +155,7 @@ def test_h8_the_items_of_a_fitted_window_count_as_cache_and_leave_with_an_erasur
 
 
 def test_most_reads_hit_if_contexts_take_turns_and_a_tenth_does_not_fit() -> None:
-    cache, hits = WindowCache(100 * 4_000, Checkpoints(tuple, "")), 0
+    cache, hits = WindowCache(100 * 4_000), 0
     for number in range(110 * 20):
         entry = cache.entry(0, f"c{number % 110}", Variant("parts"))
         hits += entry.size_bytes > 0

@@ -195,7 +195,6 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         recalls.outcomes,
     )
     yield counter("recalled_tokens", "Tokens of the blocks of recalls.", recalls.tokens)
-    yield counter("window_restores", "Reads that began at a checkpoint.", windows.restores)
     yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
     yield counter(
         "windows_evicted", "Rendered windows that were dropped to make room.", windows.evictions

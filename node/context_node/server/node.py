@@ -46,7 +46,6 @@ from context_node.service.routing import OperationRouter
 from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
-from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.window_cache import WindowCache
 from context_node.state.api.errors import ApiError
 from context_node.state.shard.commands import NEWEST
@@ -110,8 +109,7 @@ class Node:
         self._archive_lag: Callable[[], ArchiveView | None] = lambda: None
         self.services: dict[OutsideService, ServiceHealth] = {}
         """The outside services in use. The caller adds those of the parts that it runs."""
-        checkpoints = Checkpoints(self.signing_keys, options.version)
-        self.windows = WindowCache(options.window_cache_bytes, checkpoints)
+        self.windows = WindowCache(options.window_cache_bytes)
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()

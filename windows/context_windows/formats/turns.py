@@ -9,7 +9,6 @@ Invariant: a step that would change any output before the boundary raises `Cross
 badly chosen boundary costs time, but never gives a wrong request.
 """
 
-from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import accumulate
@@ -258,7 +257,7 @@ class ChangesWindow(CrossesBoundary):
     earlier output. The whole window must then be written again from its start."""
 
 
-class Counts(msgspec.Struct, frozen=True, array_like=True):
+class Counts(msgspec.Struct, frozen=True):
     """An immutable multiset of strings, used to count how often each tool call id or name occurs in
     a window.
 
@@ -288,11 +287,6 @@ class Counts(msgspec.Struct, frozen=True, array_like=True):
             buckets[digest[0] % _BUCKETS] += digest
         return Counts(tuple(buckets))
 
-    def checksum(self) -> int:
-        """Return a checksum of the strings that does not depend on the order in which they were
-        added."""
-        return sum(array("Q", b"".join(self._buckets))) % 2**64
-
     @property
     def size_bytes(self) -> int:
         return sum(map(len, self._buckets)) + 50 * len(self._buckets)
@@ -313,7 +307,7 @@ class LastTurn(NamedTuple):
     has_calls: bool = False
 
 
-class Boundary(msgspec.Struct, array_like=True):
+class Boundary(msgspec.Struct):
     """The facts about already written messages that are needed to write the messages after them,
     such as the last speaker and the tool call ids in use.
 
@@ -358,7 +352,7 @@ class Boundary(msgspec.Struct, array_like=True):
     Bedrock's document names or the AI SDK's message ids."""
     of_dialect: Any = None
     """Extra state that one format's module keeps about the messages written so far, usually a small
-    tuple. A tuple becomes a list when the state is serialized and restored."""
+    tuple."""
 
     @property
     def size_bytes(self) -> int:

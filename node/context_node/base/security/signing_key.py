@@ -1,6 +1,6 @@
-"""The key with which a node without a cluster secret signs stream tickets and checkpoints.
+"""The key with which a node without a cluster secret signs stream tickets.
 
-It is in the data directory, because clients come back with both after a restart.
+It is in the data directory, because clients come back with their tickets after a restart.
 """
 
 import os

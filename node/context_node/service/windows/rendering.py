@@ -13,9 +13,6 @@ A base names a few prefixes of the client's arrays. A `Prefix` is a number of el
 digest, which also covers the name of the member. So a base names content only: any node can check
 it, and a node keeps nothing about its clients. A client keeps only what has the same digest here,
 so a patch is never wrong.
-
-The base of a long window also has a checkpoint. A window that is restored from it lacks the JSON
-before it, so its document `serves` only clients that have that.
 """
 
 from array import array as packed_array
@@ -33,11 +30,9 @@ import msgspec
 import zstandard
 
 from context_node.admission.scheduler import in_thread, next_slice
-from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints, Prefix
 from context_node.state.api.views import WindowMetadata
 from context_node.state.messages.file_references import for_clients
 from context_node.state.render import preamble_settings, render_window
-from context_node.state.shard.context import Epoch
 from context_windows import formats
 from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_windows.messages.media import PDF_START
@@ -62,6 +57,9 @@ CHUNK_BYTES = 128 * 1024
 
 PACKED_BYTES_MIN = 16 * 1024
 """Fewer bytes compress badly, so `pack` leaves them."""
+
+Prefix = tuple[int, bytes]
+"""The start of a JSON array, as its number of elements and their digest."""
 
 _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
@@ -128,7 +126,6 @@ class Member(NamedTuple):
     """A member that a client keeps whole or not at all, such as `tools`."""
 
     json: bytes
-    """Empty if it is from a checkpoint."""
     digest: bytes
 
 
@@ -145,15 +142,13 @@ class Elements:
         b"".join(elements.read(1))    # b'{"role":"assistant"}'
 
     The array only grows. Its text is the elements with commas between them. Each prefix of the
-    array has a digest of its content, which a client's base can name. It may begin behind a prefix
-    whose text it `lacks`."""
+    array has a digest of its content, which a client's base can name."""
 
-    def __init__(self, name: str, lacks: Prefix | None = None) -> None:
+    def __init__(self, name: str) -> None:
         self.name = name
-        self.first, digest = lacks or (0, _empty_digest(name))
-        self.count = self.first
-        self._digests = bytearray(digest)
-        """Of the prefixes from length `first` on."""
+        self.count = 0
+        self._digests = bytearray(_empty_digest(name))
+        """The digests of all prefixes of the array, concatenated, starting with the empty one."""
         self._starts = packed_array("I")
         """Where each element begins in the text."""
         self._chunks: list[bytes] = []
@@ -175,9 +170,9 @@ class Elements:
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """The digest of the first `count` elements, at most `self.count`. Empty below `first`."""
-        start = (count - self.first) * DIGEST_BYTES
-        return bytes(self._digests[start : start + DIGEST_BYTES]) if start >= 0 else b""
+        """The digest of the first `count` elements, at most `self.count`."""
+        start = count * DIGEST_BYTES
+        return bytes(self._digests[start : start + DIGEST_BYTES])
 
     def extend(self, elements: Iterable[bytes]) -> None:
         """Add elements, each as JSON."""
@@ -197,7 +192,7 @@ class Elements:
         """The text of the elements from this position on, in pieces."""
         if position >= self.count:
             return []
-        start = self._starts[position - self.first]
+        start = self._starts[position]
         first = bisect_right(self._chunk_starts, start) - 1
         pieces = [
             _decompress(chunk) if number < self._packed_count else chunk
@@ -230,7 +225,7 @@ class Array:
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
         self.name = finalized.name.encode()
-        self.first, self.count = finalized.first, finalized.count + len(rest)
+        self.count = finalized.count + len(rest)
         self._finalized = finalized
         self._rest = rest
         self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
@@ -260,17 +255,12 @@ class Array:
 
 
 class Document:
-    """A window's JSON object. `metadata` is an object with the members that each response has, and
-    `checkpoint` the end of its base."""
+    """A window's JSON object. `metadata` is an object with the members that each response has."""
 
     def __init__(
-        self,
-        arrays: Sequence[Array],
-        members: Mapping[str, Member],
-        metadata: bytes,
-        checkpoint: bytes = b"",
+        self, arrays: Sequence[Array], members: Mapping[str, Member], metadata: bytes
     ) -> None:
-        self._arrays, self._checkpoint = arrays, checkpoint
+        self._arrays = arrays
         # Sorted, because the order in which they were settled depends on the reads (W5).
         self._members = sorted(members.items())
         self._metadata = metadata
@@ -299,12 +289,6 @@ class Document:
         pieces.append(self._metadata[1:])
         return pieces, bool(keep)
 
-    def serves(self, base: str | None) -> bool:
-        """Whether a client with this base has all that the document lacks. `render` needs that."""
-        prefixes = _read_base(base) if base else []
-        has_arrays = all(each.kept_count(prefixes) >= each.first for each in self._arrays)
-        return has_arrays and all(json or (0, at) in prefixes for _, (json, at) in self._members)
-
     def continues(self, base: str | None) -> bool:
         """Whether a client with this base has the beginning of the messages."""
         return bool(base and self._arrays[0].kept_count(_read_base(base)))
@@ -313,7 +297,7 @@ class Document:
         prefixes = [prefix for array in self._arrays for prefix in array.prefixes()]
         prefixes += [(0, each.digest) for _, each in self._members]
         packed = b"".join([_PREFIX.pack(*prefix) for prefix in prefixes])
-        return (urlsafe_b64encode(packed).rstrip(b"=") or b"none") + self._checkpoint
+        return urlsafe_b64encode(packed).rstrip(b"=") or b"none"
 
 
 class _Encoded(NamedTuple):
@@ -327,26 +311,21 @@ class _Encoded(NamedTuple):
 class RenderedWindow:
     """One caller at a time may render. If it is cancelled, the next goes on where it stopped."""
 
-    def __init__(self, context_id: str, variant: Variant, checkpoints: Checkpoints) -> None:
-        self._context_id, self.variant, self._checkpoints = context_id, variant, checkpoints
+    def __init__(self, variant: Variant) -> None:
+        self.variant = variant
         self.document: Document | None = None
         """The whole window after a successful `render`. It has stubs, never contents."""
         self.file_bytes = 0
         """The size of the base64 that the stubs of the document stand for."""
-        self._has_shared_epoch = False
-        """Whether other nodes know the epoch too. That of a fitted or a past window is local."""
         self._origin: object = None
         self._given_count = 0
         """The number of items that a writer has seen since the origin."""
         self._begin_again()
 
     def _begin_again(self) -> None:
-        self.is_restored = False
         self._writer: formats.Writer | None = None
         self._position = 0
         """The number of settled items."""
-        self._checkpoint, self._unsaved_bytes = b"", 0
-        """The newest, and the size of the items that were settled since."""
         self._members: dict[str, Member] = {}
         self._elements = Elements("messages")
         self._omitted = Elements("omitted")
@@ -362,7 +341,7 @@ class RenderedWindow:
         members = sum(len(each.json) for each in self._members.values())
         writer = 0 if self._writer is None else self._writer.size_bytes
         arrays = self._elements.size_bytes + self._omitted.size_bytes
-        return arrays + members + writer + self._rest_bytes + len(self._checkpoint)
+        return arrays + members + writer + self._rest_bytes
 
     @property
     def can_pack(self) -> bool:
@@ -386,28 +365,10 @@ class RenderedWindow:
         # Equal origins have equal writers. `prefix_hash` covers instructions and tools.
         variant, rewrites = self.variant, metadata.rewrites or ()
         writer = variant, variant.model_names(metadata), rewrites, metadata.prefix_hash
-        if (origin := (self._context_id, epoch, writer)) != self._origin:
+        if (origin := (epoch, writer)) != self._origin:
             self._origin, self._given_count = origin, 0
-            self._has_shared_epoch = isinstance(epoch, Epoch)
             self._begin_again()
         return self._position
-
-    def checkpoint_in(self, base: str) -> Checkpoint | None:
-        """The checkpoint of a base, if it is of the window that `resume` was last called for."""
-        return self._checkpoints.verified(base, self._origin) if self._has_shared_epoch else None
-
-    def restore(self, found: Checkpoint, writer: formats.Writer, last_body: bytes) -> bool:
-        """Move from the beginning to a checkpoint, if it stands behind the item `last_body`."""
-        if _chained(b"", last_body) != found.last_digest:
-            return False
-        self.is_restored, self._writer = True, writer
-        self._position = self._given_count = found.position
-        self._members = {name: Member(b"", digest) for name, digest in found.members.items()}
-        self._elements = Elements(writer.list_name, found.elements)
-        self._omitted = Elements("omitted", found.omitted)
-        self._settled_file_bytes = found.file_bytes
-        self._checkpoint = self._checkpoints.signed(found, self._origin) or b""
-        return True
 
     async def render(
         self,
@@ -447,7 +408,7 @@ class RenderedWindow:
             else:
                 step, finalized, rest = written
                 self._writer = step.writer
-                self._finalize(finalized, bodies[start : start + step.finalized_messages])
+                self._finalize(finalized, step.finalized_messages)
                 if end == len(bodies):
                     break
             await next_slice()
@@ -475,7 +436,7 @@ class RenderedWindow:
                 await next_slice()
             end = _slice_end(sealed, start, start)
             self.file_keys |= file_keys(sealed[start:end])
-            self._finalize(_Encoded({}, sealed[start:end], ()), sealed[start:end])
+            self._finalize(_Encoded({}, sealed[start:end], ()), end - start)
             start = end
         self.file_keys |= file_keys(bodies[len(sealed) :])
         rest = self._for_clients(_Encoded({}, bodies[len(sealed) :], ()))
@@ -492,20 +453,16 @@ class RenderedWindow:
         texts = [*encoded.elements, *(each.json for each in encoded.members.values())]
         return sum([inline_bytes(text, self.file_keys) for text in texts])
 
-    def _finalize(self, finalized: _Encoded, bodies: Sequence[bytes]) -> None:
+    def _finalize(self, finalized: _Encoded, item_count: int) -> None:
         if self.file_keys:
             finalized = self._for_clients(finalized)
             if size := self._file_bytes(finalized):
                 self._settled_keys = self.file_keys
                 self._settled_file_bytes += size
-        self._position += len(bodies)
-        self._unsaved_bytes += sum(map(len, bodies))
+        self._position += item_count
         self._members.update(finalized.members)
         self._elements.extend(finalized.elements)
         self._omitted.extend(finalized.omitted)
-        if self._unsaved_bytes >= SLICE_BYTES and self._has_shared_epoch:
-            self._checkpoint = self._new_checkpoint(bodies[-1]) or self._checkpoint
-            self._unsaved_bytes = 0
 
     def _finish(self, arrays: Sequence[Array], rest: _Encoded, metadata: bytes) -> None:
         members = (each.json for each in rest.members.values())
@@ -514,22 +471,7 @@ class RenderedWindow:
         self.file_bytes = self._settled_file_bytes
         if self.file_keys:
             self.file_bytes += self._file_bytes(rest)
-        self.document = Document(arrays, self._members | rest.members, metadata, self._checkpoint)
-
-    def _new_checkpoint(self, last_body: bytes) -> bytes | None:
-        if self._writer is None or (writer := self._writer.saved()) is None:
-            return None
-        elements, omitted = self._elements, self._omitted
-        checkpoint = Checkpoint(
-            self._position,
-            _chained(b"", last_body),
-            (elements.count, elements.digest(elements.count)),
-            (omitted.count, omitted.digest(omitted.count)),
-            {name: each.digest for name, each in self._members.items()},
-            self._settled_file_bytes,
-            writer,
-        )
-        return self._checkpoints.signed(checkpoint, self._origin)
+        self.document = Document(arrays, self._members | rest.members, metadata)
 
 
 def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
@@ -585,7 +527,9 @@ def _empty_digest(name: str) -> bytes:
 
 def _read_base(base: str) -> list[Prefix]:
     """The prefixes in a base; none if no node has made it."""
+    # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
+    prefixes = base.partition(".")[0]
     try:
-        return list(_PREFIX.iter_unpack(urlsafe_b64decode(base.partition(SEPARATOR)[0] + "==")))
+        return list(_PREFIX.iter_unpack(urlsafe_b64decode(prefixes + "==")))
     except (ValueError, StructError):
         return []

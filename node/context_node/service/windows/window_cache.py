@@ -11,7 +11,6 @@ from random import Random
 from typing import NamedTuple
 
 from context_node.cluster.replication.maintenance.context_cache import ITEM_BYTES
-from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import RenderedWindow, Variant
 from context_node.state.window.fitting import Fitting
 from context_windows.window.items import Item
@@ -98,8 +97,6 @@ class WindowCounts:
     hits: int = 0
     """Reads that rendered only new messages, or none."""
     writes_from_nothing: int = 0
-    restores: int = 0
-    """Reads that began at the checkpoint of their base."""
     patches: int = 0
     evictions: int = 0
 
@@ -115,8 +112,8 @@ class WindowCache:
     A full cache first compresses windows, the least recently used first. Only then does it drop
     some."""
 
-    def __init__(self, bytes_max: int, checkpoints: Checkpoints) -> None:
-        self.size_bytes, self.checkpoints = 0, checkpoints
+    def __init__(self, bytes_max: int) -> None:
+        self.size_bytes = 0
         self.counts = WindowCounts()
         self._bytes_max = bytes_max
         self._by_context: dict[str, dict[Variant, Entry]] = {}
@@ -131,8 +128,7 @@ class WindowCache:
         variants = self._by_context.setdefault(context_id, {})
         entry = variants.get(variant)
         if entry is None:
-            rendered = RenderedWindow(context_id, variant, self.checkpoints)
-            entry = Entry(shard, context_id, rendered, position=len(self._entries))
+            entry = Entry(shard, context_id, RenderedWindow(variant), position=len(self._entries))
             variants[variant] = entry
             self._entries.append(entry)
         self._uses += 1

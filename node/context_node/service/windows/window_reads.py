@@ -33,7 +33,6 @@ from context_node.service.lookups import (
 )
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
-from context_node.service.windows.checkpoints import SEPARATOR, read_call_ids
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import RenderedWindow, Variant
 from context_node.service.windows.window_cache import (
@@ -174,8 +173,7 @@ class WindowReads(Operations):
         if request.at_version is None:
             entry = cache.entry(replica.shard, context_id, variant)
         else:
-            rendered = RenderedWindow(context_id, variant, cache.checkpoints)
-            entry = Entry(replica.shard, context_id, rendered)
+            entry = Entry(replica.shard, context_id, RenderedWindow(variant))
         try:
             if (context := require_context(replica, context_id)).meta.sharing.received_in:
                 context = await self.withdrawals.confine(replica, context_id)
@@ -184,20 +182,13 @@ class WindowReads(Operations):
                 await reserve_memory(size)
             # Reads that wait here find the window rendered.
             async with entry.lock:
-                if request.base and SEPARATOR in request.base and not request.explain:
-                    await self._restore(replica, request.base, request, entry)
-                while True:
-                    if size and _needs_items(entry, require_context(replica, context_id), request):
-                        await replica.load_window(context_id)
-                    version = await self._render(replica, context_id, request, entry)
-                    document = entry.rendered.document
-                    assert document is not None
-                    if request.etag is not None and _has_tag(request.etag, document.etag):
-                        return WindowJson(None, document.etag, version)
-                    if not entry.rendered.is_restored or document.serves(request.base):
-                        break
-                    entry.rendered = RenderedWindow(context_id, variant, cache.checkpoints)
-                    entry.stamp = entry.epoch = None
+                if size and _needs_items(entry, require_context(replica, context_id), request):
+                    await replica.load_window(context_id)
+                version = await self._render(replica, context_id, request, entry)
+                document = entry.rendered.document
+                assert document is not None
+                if request.etag is not None and _has_tag(request.etag, document.etag):
+                    return WindowJson(None, document.etag, version)
                 _check_files(entry.rendered.file_bytes)
                 pieces, is_patch = document.render(request.base)
                 cache.counts.patches += is_patch
@@ -207,29 +198,6 @@ class WindowReads(Operations):
             raise
         finally:
             cache.account(entry)
-
-    async def _restore(
-        self, replica: Replica, base: str, request: ReadWindow, entry: Entry
-    ) -> None:
-        """Move an entry that has nothing of the stored window to the checkpoint of a base."""
-        context, rendered = require_context(replica, entry.context_id), entry.rendered
-        machine = replica.machine
-        is_outdated = machine.follows_newer_policy(context) or machine.has_new_default(context)
-        if is_outdated or not _needs_items(entry, context, request):
-            return
-        view = present_view(replica, context, self.rules)
-        if may_exceed(view, request.model_family or request.model):
-            return  # All items must be counted.
-        entry.stamp, metadata = None, view.metadata()
-        found = None if rendered.resume(view.epoch, metadata) else rendered.checkpoint_in(base)
-        if found is None or found.position > view.sealed_count:
-            return
-        (last,) = with_hints(view.window.items_from(found.position - 1)[:1], view.preamble.tools)
-        call_ids = await read_call_ids(context, replica.rows(context.ordinal), found.position)
-        writer = rendered.variant.begin(metadata, view.preamble).restored(found.writer, call_ids)
-        if writer is not None and rendered.restore(found, writer, last.body):
-            entry.epoch = view.epoch
-            self.cache.counts.restores += 1
 
     async def _render(
         self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
@@ -538,7 +506,7 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
         return 0
     if document is None or _needs_items(entry, context, request):
         return size
-    is_patch = document.continues(request.base) and document.serves(request.base)
+    is_patch = document.continues(request.base)
     return 0 if is_patch or request.etag == document.etag else size
 
 

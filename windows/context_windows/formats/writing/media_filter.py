@@ -443,7 +443,7 @@ class _Source(NamedTuple):
     """The source's text; None for a file whose text is unknown, such as a PDF."""
 
 
-class Citations(msgspec.Struct, array_like=True):
+class Citations(msgspec.Struct):
     """Tracks a window's citable sources, renumbers citations, and drops those whose source is gone.
 
     Claude and Bedrock number documents and search results across the whole request. When one is
@@ -468,10 +468,6 @@ class Citations(msgspec.Struct, array_like=True):
     @property
     def size_bytes(self) -> int:
         return self._source_bytes + self._urls.size_bytes
-
-    @property
-    def has_sources(self) -> bool:
-        return bool(self._source_bytes)
 
     def begin(self, message: Message) -> None:
         """Start the next message, and record whether any messages before it are missing."""

@@ -36,7 +36,6 @@ from context_windows.formats.turns import (
     SYSTEM,
     Boundary,
     ChangesWindow,
-    Counts,
     CrossesBoundary,
     GroupedTurns,
     Room,
@@ -140,20 +139,6 @@ class _Run(msgspec.Struct):
     omitted: Omissions
 
 
-class _Saved(msgspec.Struct, array_like=True):
-    """The state of a `Writer` in the form that is serialized. To stay small, it leaves out the
-    settings and the tool call ids, which the caller supplies again when restoring the writer."""
-
-    rewrites: tuple[Rewrite, ...]
-    boundary: Boundary
-    calls_checksum: int
-    room: Room
-    repairs: Repairs
-    taken: Taken | None
-    unplaced: frozenset[Entry]
-    breakpoints: Breakpoints
-
-
 class Writer(msgspec.Struct, frozen=True):
     """Writes a window's messages as a request, starting from a fixed position in the window.
 
@@ -193,45 +178,6 @@ class Writer(msgspec.Struct, frozen=True):
         sources = self._taken.citations.size_bytes if self._taken else 0
         instructions = len(compact(self._instructions)) if self._instructions else 0
         return 1500 + self._boundary.size_bytes + sources + instructions
-
-    def saved(self) -> bytes | None:
-        """Serialize this writer's state, so that `restored` can continue from the same position.
-
-        Returns None if the earlier messages contain documents or search results that can be cited,
-        because the state would then include their text.
-        """
-        if self._taken and self._taken.citations.has_sources:
-            return None
-        saved = _Saved(
-            self._target.rewrites,
-            replace(self._boundary, calls=Counts()),
-            self._boundary.calls.checksum(),
-            self._room,
-            replace(self._repairs, tool_names=None),
-            self._taken,
-            self._unplaced,
-            self._breakpoints,
-        )
-        return msgspec.msgpack.encode(saved)
-
-    def restored(self, packed: bytes, call_ids: Iterable[str]) -> "Writer | None":
-        """Return a writer at the position that `saved` serialized as `packed`.
-
-        Call this on a new writer from `begin`, with the same arguments as the saved writer had.
-        `call_ids` are the ids of the tool calls before that position. Returns None if they differ
-        from the ids that the saved writer saw.
-        """
-        saved = msgspec.msgpack.decode(packed, type=_Saved)
-        if saved.calls_checksum:
-            saved.boundary.calls = Counts().plus(call_ids)
-        if saved.boundary.calls.checksum() != saved.calls_checksum:
-            return None
-        target = self._target._replace(rewrites=saved.rewrites)
-        repairs = replace(saved.repairs, tool_names=self._repairs.tool_names)
-        state = saved.boundary, saved.room, repairs, saved.taken
-        return Writer(
-            target, self._measure, *state, _unplaced=saved.unplaced, _breakpoints=saved.breakpoints
-        )
 
     def write(self, messages: Sequence[Message], finalize_max: int | None = None) -> Step | None:
         """Convert the messages that follow this writer's position into the request's format.
