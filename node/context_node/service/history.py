@@ -1,10 +1,10 @@
-"""Reads a context's history from three sources: memory for the newest messages, the state
-database for older ones, the archive for trimmed ones.
+"""Reads a context's history from memory, the state database and the archive.
 
-Trimmed messages are always read from the archive, also if the window still holds them, so the
-boundary is a single seq. A read that needs no trimmed message never waits for the archive.
+A message is trimmed when it has been archived and removed from the nodes. Trimmed messages are
+always read from the archive, even if the window still holds them, so the boundary is a single seq.
+Other reads never wait for the archive.
 
-Patches of a message's metadata are stored apart, and `with_patches` lays them over what was read.
+Changes to a message's metadata are stored separately, and `with_patches` applies them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -33,7 +33,7 @@ ROWS_PER_READ = 100
 
 
 HIDDEN = b',"hidden":true}'
-"""The end of a message's JSON in reads, while it is hidden."""
+"""Replaces the closing brace of a message's JSON in responses, to mark the message as hidden."""
 
 NO_ARCHIVE = (
     "Messages {first} to {last} of this context are in the archive, but this node has no archive;"
@@ -42,13 +42,13 @@ NO_ARCHIVE = (
 
 
 class Cold(Protocol):
-    """Reads trimmed messages from the archive."""
+    """Reads old messages that are stored only in the archive."""
 
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Messages [first, last], beginning with `last` if `descending`. Returns at least one, and
-        not all if they are large. Raises `ArchiveUnavailable`."""
+        """Read messages [first, last], starting with `last` if `descending`. May stop early if they
+        are large, but returns at least one. Raises `ArchiveUnavailable`."""
         ...
 
     def forget(self, context_id: str) -> None:
@@ -96,7 +96,8 @@ class HistoryReader:
     async def _next_rows(
         self, replica: Replica, context: Context, first: int, last: int, descending: bool
     ) -> Iterable[BodyRow]:
-        """The next messages of [first, last]: either trimmed ones or others."""
+        """Read the next batch of messages in [first, last], from either the archive or the local
+        replica."""
         if (last if descending else first) > context.cold_seq:
             first = max(first, context.cold_seq + 1)
             return hot_history(replica, context, first, last, descending=descending)
@@ -110,9 +111,9 @@ class HistoryReader:
     async def stored_messages(
         self, replica: Replica, context: Context, ranges: Iterable[Range]
     ) -> list[StoredMessage]:
-        """The messages in these ranges, with their `Info`; an open one in its newest revision.
-        Raises `ContextNotFound` if the context is purged during the read, and `Unavailable` if the
-        replica has stopped."""
+        """Return the messages in these seq ranges, with their token counts and other stored
+        details. Raises `ContextNotFound` if the context is purged during the read, and
+        `Unavailable` if the replica has stopped."""
         found: list[StoredMessage] = []
         for first, last in ranges:
             while first <= last:
@@ -139,7 +140,8 @@ class HistoryReader:
     async def cold_messages(
         self, replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """`Cold.read`; none if the context is purged during the read."""
+        """Read a batch of messages in [first, last] from the archive, without erased content.
+        Returns an empty list if the context is purged during the read."""
         if self.cold is None:
             raise ArchiveUnavailable(
                 NO_ARCHIVE.format(first=first, last=last), first_seq=first, last_seq=last
@@ -163,7 +165,7 @@ class HistoryReader:
 
 
 def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterable[BodyRow]:
-    """Messages of a context, with their present metadata, and with `HIDDEN` if they are."""
+    """Apply later metadata changes to stored messages, and mark the hidden ones."""
     if context.meta.rows.patched_revision:
         rows = _with_patches(replica, context, rows)
     if (hidden := Branch(spans(context.meta.hidden()))).ranges:
@@ -180,7 +182,7 @@ def _with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -
 
 
 def patched_body(body: bytes, members: bytes) -> bytes:
-    """The JSON of a stored message, with the members of its `PatchedRow`."""
+    """Return a stored message's JSON with the changed metadata fields, `members`, applied."""
     if members == NO_MEMBERS:
         return body
     message = msgspec.json.decode(body)

@@ -1,4 +1,4 @@
-"""What a node remembers about the answers in progress: their drafts, leases and live text.
+"""A node's in-memory state of streaming answers: their saved drafts, leases and unsaved text.
 
 Every replica knows the drafts, because it applies their saves. Only the leader of a shard has its
 leases. A new leader gives each draft a fresh lease, as etcd does after an election.
@@ -35,24 +35,27 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 """Runs a coroutine as a named task of the node, which cancels it when it stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
-"""How long a draft may go without a save if its writer cannot hold a lease, as in 0.2."""
+"""How many seconds an unfinished answer may go without a save if its app holds no lease, like the
+clients of 0.2."""
 
 
 @dataclass(slots=True)
 class Lease:
-    """A writer's claim to be at work on an answer."""
+    """An app's claim that it is still writing an answer. It expires unless it is renewed."""
 
     status: LeaseStatus = "held"
     """A lost lease is remembered for `LEASE_S`, so that a late renewal cannot revive it."""
     idle_ticks: int = 0
     seq: int = 0
-    """The newest message of its turn."""
+    """The seq of the newest message in the turn that this lease covers."""
     waiting: set[str] = field(default_factory=set)
-    """The leases that were refused because this one has their turn."""
+    """The ids of the leases that were refused because this lease is answering the same question."""
     stopped_waiting: set[str] = field(default_factory=set)
-    """Those that were waiting at a stop. It applies to them too, but not to a later retry."""
+    """The ids of the leases that were waiting when the answer was stopped. The stop applies to them
+    too, but not to a later retry."""
     is_revoked: bool = False
-    """Whether its answer has no place any more, as after an edit or a purge."""
+    """Whether the answer is no longer wanted, for example because its question was edited or
+    purged."""
 
     def stop(self) -> None:
         """Tell the writer to end its answer."""
@@ -67,16 +70,16 @@ class Lease:
 
 @dataclass(slots=True)
 class Draft:
-    """An answer that is saved in part."""
+    """A streaming answer that has been saved, but is not finished."""
 
     lease_id: str
-    """Empty if it names no lease."""
+    """The id of the lease under which the answer is written; empty if there is none."""
     size_bytes: int = 0
     piece: Piece | None = None
     may_store_piece: bool = False
-    """Whether the node may add `piece` to the message when it ends the answer itself."""
+    """Whether the node may save the unsaved text in `piece` if it has to end the answer itself."""
     watched_ticks: int = 0
-    """For how much longer it counts as followed on another node."""
+    """For how many more seconds the answer counts as having subscribers on another node."""
 
 
 class LiveContext:
@@ -85,9 +88,9 @@ class LiveContext:
     def __init__(self, replica: Replica, context_id: str) -> None:
         self.replica, self.id = replica, context_id
         self.drafts: dict[int, Draft] = {}
-        """By seq."""
+        """The unfinished answers, keyed by seq."""
         self.leases: dict[str, Lease] = {}
-        """By id."""
+        """The leases of the apps that are writing answers, keyed by lease id."""
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property
@@ -96,11 +99,12 @@ class LiveContext:
         return self.replica.followed.get(self.id, [])
 
     def seqs_of(self, lease_id: str) -> list[int]:
-        """The drafts that name this lease."""
+        """Return the seqs of the unfinished answers that are written under this lease."""
         return [seq for seq, draft in self.drafts.items() if draft.lease_id == lease_id]
 
     def view(self, lease_id: str) -> LeaseView:
-        """What the holder of a lease is told."""
+        """Return a lease's status for its holder, including whether anyone is watching the
+        answer."""
         # A node forgets its leases when it stops leading. The holder then asks the next leader.
         status = self.leases.get(lease_id, Lease()).status
         seq = max(self.seqs_of(lease_id), default=0)
@@ -108,13 +112,13 @@ class LiveContext:
         return LeaseView(status, is_followed, seq)
 
     def lease_drafts(self) -> None:
-        """Give a lease to each draft that was saved under an earlier leader."""
+        """Create a lease for each unfinished answer that lacks one, as after a change of leader."""
         for seq, draft in self.drafts.items():
             if draft.lease_id not in self.leases:
                 self.leases[draft.lease_id] = Lease(seq=seq)
 
     def show(self, piece: Piece) -> None:
-        """Pass the live text of one of `drafts` to its followers, here and on other nodes."""
+        """Publish an answer's unsaved text to its subscribers, on this node and on others."""
         self.drafts[piece.seq].piece = piece
         for subscription in self.subscriptions:
             subscription.notify_piece(piece.seq)
@@ -133,7 +137,8 @@ class LiveContext:
             del self._waiters[done]
 
     def notify(self) -> None:
-        """Call this after any change. It wakes only the tasks whose condition holds."""
+        """Wake the tasks in `wait_until` whose condition now holds. Call this after every
+        change."""
         for done, condition in self._waiters.items():
             if condition():
                 done.set()
@@ -161,7 +166,7 @@ class LiveContext:
 
 
 class _Marks(msgspec.Struct):
-    """A stored message, without the cost of decoding its parts."""
+    """Only the metadata of a stored message, which avoids the cost of decoding its parts."""
 
     metadata: dict[str, Any]
 
@@ -172,29 +177,32 @@ _ENDINGS = get_args(Ending)
 
 
 class LiveAnswers:
-    """The `LiveContext` of each context on this node that has a draft or a lease."""
+    """Tracks the unfinished answers and their leases for all contexts on this node."""
 
     def __init__(self) -> None:
         self.contexts: dict[str, LiveContext] = {}
         self.endings = Counter[str](dict.fromkeys(_ENDINGS, 0))
-        """The number of answers that have ended in the shards that this node led, by ending."""
+        """How many answers have ended in each way, such as `stopped`, in the shards that this node
+        led."""
         self.needs_relay = asyncio.Event()
-        """Set when this node may have to fetch the live text of another draft from its leader."""
+        """Set when this node may have to start fetching an answer's unsaved text from the shard's
+        leader."""
 
     def count_led(self) -> int:
-        """The number of drafts in the shards that this node leads."""
+        """Count the unfinished answers in the shards that this node leads."""
         return sum([len(live.drafts) for live in self.contexts.values() if live.replica.leads])
 
     def of(self, replica: Replica, context_id: str) -> LiveContext:
-        """Return the record of a context, which is new if the context or its replica is."""
+        """Return the state of a context's answers. It starts empty on first use, and after the
+        replica was replaced."""
         live = self.contexts.get(context_id)
         if live is None or live.replica is not replica:
             live = self.contexts[context_id] = LiveContext(replica, context_id)
         return live
 
     def check_writer(self, context: Context | None, lease_id: str) -> None:
-        """Raise `VersionConflict` if the holder of this lease may only end its draft, and has none.
-        A new message would take the user back to the branch that they have left."""
+        """Raise `VersionConflict` if a stopped answer tries to add a message after the chat has
+        moved on. That message would take the user back to the branch that they have left."""
         if context is None or context.meta.status != ACTIVE:
             return
         live = self.contexts.get(context.id)
@@ -210,14 +218,17 @@ class LiveAnswers:
             )
 
     def piece(self, context_id: str, seq: int) -> Piece | None:
-        """The live text of a message, if it has any."""
+        """Return the unsaved text of a streaming message, if there is any."""
         live = self.contexts.get(context_id)
         return live.drafts[seq].piece if live is not None and seq in live.drafts else None
 
     def discover(self, replica: Replica, context: Context, read: Iterable[BodyRow] = ()) -> None:
-        """Look for drafts whose saves this process has not applied, so that their readers do not
-        wait for ever. A restart or a snapshot leaves open ones. A fork or an import leaves sealed
-        ones, which are found among the rows that were just `read`."""
+        """Register unfinished answers that this process never saw being saved, so that they expire
+        and their readers do not wait for ever.
+
+        After a restart or a snapshot, they are among the context's open messages. After a fork or
+        an import they are closed, and are only found among the rows that were just `read`.
+        """
         if context.meta.status != ACTIVE:
             return
         opened = [context.recent_row(each.seq)[:2] for each in context.meta.opened]
@@ -227,16 +238,18 @@ class LiveAnswers:
                 self._note_message(replica, context.id, seq, body)
 
     def note_follower(self, replica: Replica, context: Context) -> None:
-        """A stream has begun to follow a context on this node."""
+        """Record that an event stream on this node has subscribed to a context."""
         self.discover(replica, context)
         if (live := self.contexts.get(context.id)) is not None:
             self._note_change(live)
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Follow an event that a replica has applied, before the subscriptions get it."""
+        """Update the unfinished answers from an applied event. Call this before subscribers get the
+        event."""
         if event.kind == "message":
             context = replica.machine.contexts[event.context_id]
-            # Only the first body can be a revision. The others end the history.
+            # Only the first body can replace an existing message. The others are the newest in the
+            # history.
             first_new = context.meta.last_seq - len(event.bodies) + 1
             for index, body in enumerate(event.bodies):
                 seq = first_new + index if index else event.first_seq
@@ -258,6 +271,7 @@ class LiveAnswers:
         self._note_change(live)
 
     def _note_message(self, replica: Replica, context_id: str, seq: int, body: bytes) -> None:
+        # Search the bytes first, so that ordinary appends decode no JSON.
         metadata = _decode_marks(body).metadata if _UNFINISHED in body else {}
         if metadata.get(UNFINISHED) is not True:
             if context_id in self.contexts:

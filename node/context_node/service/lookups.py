@@ -42,7 +42,7 @@ from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 LOCAL_WAIT_S = 2.0
-"""Maximum time that a read waits for a version."""
+"""How long a local read waits for its replica to reach the requested version."""
 
 NOT_REFILLED = (
     "The window may lack older messages that its present settings would keep. They return with the"
@@ -56,11 +56,10 @@ TOKEN_BYTES = 5
 async def find_context(
     shards: ShardDirectory, context_id: str, local: int | None = None
 ) -> tuple[Replica, Context]:
-    """The context with every acknowledged write (H5), and its replica on this node.
+    """Return this node's replica and the context, including every acknowledged write (H5).
 
-    `local` makes the read local instead of linearizable: it is the minimum version that this
-    replica must have (0: any), regardless of other replicas. Raises `ContextNotFound`, and
-    `Unavailable` if the replica cannot catch up with that version.
+    If `local` is given, the read is not linearizable, and only needs that minimum version (0 for
+    any). Raises `ContextNotFound`, and `Unavailable` if the replica cannot catch up.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -86,7 +85,8 @@ async def find_context(
 
 
 async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Replica, Context]:
-    """As `find_context`, for work on a whole window. Raises `Overloaded` as `reserve_memory`."""
+    """Find a context with a linearizable read, and reserve memory for working on its whole window.
+    Raises `ContextNotFound`, or `Overloaded` if memory is short."""
     replica, context = await find_context(shards, context_id)
     size = window_bytes(context)
     if size < LARGE_WORK_BYTES:
@@ -97,8 +97,8 @@ async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Rep
 
 
 def window_bytes(context: Context | None, token_budget: int = 0) -> int:
-    """About the memory of a whole window of a context: its present one, or one from its history,
-    which may be for a larger `token_budget`."""
+    """Estimate the memory needed for a context's whole window: the current one, or one rebuilt from
+    the history for `token_budget`, whichever is larger."""
     if context is None:
         return 0
     meta, window = context.meta, context.window
@@ -124,7 +124,8 @@ async def pause(replica: Replica) -> None:
 
 
 def same_context(replica: Replica, context: Context) -> Context | None:
-    """The context as it is after a wait. None if it was purged, also if a new one has its id."""
+    """Look up a context again after an `await`. Returns None if it was purged, even if a new
+    context has the same id."""
     present = replica.context(context.id)
     return present if present is not None and present.ordinal == context.ordinal else None
 
@@ -137,7 +138,7 @@ async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
 
 
 def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:
-    """The seq of a message of any branch. Raises `MessageNotFound`."""
+    """Resolve a message's id or seq to its seq, on any branch. Raises `MessageNotFound`."""
     if isinstance(name, int):
         check_seq(context.meta, name, lowest)
         return name
@@ -148,8 +149,8 @@ def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: i
 
 
 def find_view(replica: Replica, context_id: str, *, has_preamble: bool = False) -> ContextView:
-    """A context that was just written, as GET returns it. Raises `ContextNotFound` after a
-    purge."""
+    """Describe a context for the response to a write. Raises `ContextNotFound` if it was purged
+    since."""
     return describe_context(
         replica, require_context(replica, context_id), has_preamble=has_preamble
     )
@@ -186,7 +187,8 @@ def _own_settings(config: Config, policies: dict[str, Policy]) -> dict[str, Any]
 def context_view(
     context_id: str, meta: ContextMeta, state: ShardState, own: Preamble = NO_PREAMBLE
 ) -> ContextView:
-    """The same from its `ContextMeta`, without the window."""
+    """Build the API's description of a context from its record alone, without loading its
+    window."""
     config, expires_at_ms = followed_config(meta.config, state.policies), state.expires_at_ms(meta)
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
@@ -232,7 +234,8 @@ def context_view(
 def window_members(
     meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
 ) -> dict[str, Any]:
-    """`model_members`, and the warnings while a refill is due or the compactor is behind."""
+    """Return a window response's fields about its model, with warnings if old messages have yet to
+    be reloaded or summarized."""
     members, run = model_members(meta.config, model), meta.window.run
     if needs_refill:
         members["warnings"] = [*members.get("warnings", ()), NOT_REFILLED]
@@ -252,7 +255,8 @@ def window_members(
 
 
 def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
-    """What a window says about the model of its context, and about the `model` of the read."""
+    """Return a window response's fields that name the context's model, with any warnings about it,
+    or about `model` if the read names another."""
     names = {"model": config.alias, "model_family": config.model}
     if not config.alias:
         names = {"model": config.model} if config.model else {}
@@ -263,8 +267,8 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
 
 
 def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
-    """The members `model_known` and `warnings` of a response for this model; none without one.
-    A context with its own budget needs no advice to set one."""
+    """Return the response fields `model_known` and `warnings` for a model, or nothing if `name` is
+    empty. With `has_own_budget`, the advice to set a budget is left out."""
     if not name:
         return {}
     model, warnings = model_profile(name), []
@@ -314,11 +318,12 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
 
 
 class Tenants:
-    """Tells the tenant of a context by its id. There is only one until `use`."""
+    """Maps a context id to its tenant. All contexts share one tenant until `use` is called."""
 
     def __init__(self) -> None:
         self.of: Callable[[str], str] = lambda _: ""
 
     def use(self, tenant_of: Callable[[str], str]) -> None:
-        """Follow the prefixes of the node's API keys."""
+        """Set the function that finds a context's tenant from the prefixes of the node's API
+        keys."""
         self.of = tenant_of

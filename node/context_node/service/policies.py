@@ -60,7 +60,8 @@ POLICIES_BYTES_MAX = 8 << 20
 """Maximum size of all policies together. Every node has them in memory."""
 
 COPIED_BYTES_MAX = 1 << 20
-"""Size of a policy's copies above which they are proposed one by one. Each shard's log gets one."""
+"""If a policy's copies for all shards together exceed this size, they are proposed one shard at a
+time."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -71,9 +72,9 @@ class NamedPolicies(Operations):
     defaults: Defaults
     compactor_keys_dir: Path | None
     _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held from the check of the size of all policies until the new one is applied."""
+    """Held from checking the total size of all policies until the new policy is applied."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held for one copy of a large policy, or of a restored one."""
+    """Makes large or restored policies be copied to one shard at a time."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
@@ -192,7 +193,8 @@ class NamedPolicies(Operations):
 
     @write(On.SHARD_LEADER)
     async def copy_policies(self, shard: int) -> None:
-        """Give a shard the policies of the system group, before its contexts refer to them."""
+        """Copy all named policies to a shard that lacks them, so that its contexts can refer to
+        them."""
         replica, records = self.shards.replica(shard), await self._records()
         for record in records:
             await self._copy_in_turn(replica, record)
@@ -227,10 +229,11 @@ class NamedPolicies(Operations):
 
 
 def check_total_size(system: Replica, records: list[PolicyRecord]) -> None:
-    """Raises `TooLarge` if these policies would take all of the system group's above
-    `POLICIES_BYTES_MAX`. Deleted ones count, because contexts may still use them."""
+    """Raise `TooLarge` if storing `records` would grow the total size of all policies beyond
+    `POLICIES_BYTES_MAX`. Deleted policies count, because contexts may still use them."""
     sizes = {name: one.record.size_bytes for name, one in system.machine.policies.items()}
     total = sum((sizes | {one.name: one.size_bytes for one in records}).values())
+    # A change that does not increase the total is allowed even above the limit.
     if total > max(POLICIES_BYTES_MAX, sum(sizes.values())):
         raise TooLarge(
             f"The instructions, tools and configs of all policies would have {total} bytes, and may"
@@ -247,7 +250,8 @@ def _lacks(replica: Replica, record: PolicyRecord) -> bool:
 
 
 def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
-    """Raises `InvalidPolicy` for a key that a run on this node could not use."""
+    """Raise `InvalidPolicy` if this node lacks a usable secret for the policy's summarizer or
+    webhook."""
     if isinstance(compactor, Summarize | Webhook) and compactor.key is not None:
         try:
             key = HttpCalls(keys_dir).key(compactor.key)
@@ -262,7 +266,8 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """An unchanged policy keeps its dates, because the operator stores it again and again."""
+    """Record in a policy when its retention last changed, and when it stopped being the default. An
+    unchanged policy keeps its dates, because the operator stores it repeatedly."""
     present = system.machine.policies.get(record.name)
     old = present.record if present else msgspec.structs.replace(record, deleted=True)
     since_ms, until_ms = old.retention_since_ms, old.default_until_ms
@@ -338,8 +343,9 @@ def policy_config(config: Mapping[str, Any]) -> bytes:
 def check_numbers(
     budget: int | None, trigger: float | None, target: float | None, tokenizer: str | None
 ) -> None:
-    """Check the numbers of a context or policy. Raises `InvalidRequest` for a value out of range or
-    an unknown tokenizer, and `Unprocessable` if the target is not below the trigger."""
+    """Validate a budget, the compaction ratios and a tokenizer. Raises `InvalidRequest` for a value
+    out of range or an unknown tokenizer, and `Unprocessable` if the target is not below the
+    trigger."""
     if budget is not None and not 1 <= budget <= TOKEN_BUDGET_MAX:
         raise InvalidRequest(
             f"token_budget must be from 1 to {TOKEN_BUDGET_MAX:,}, not {budget}.",

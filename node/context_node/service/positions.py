@@ -13,7 +13,7 @@ from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.list_filter import ListFilter, Position, Search, position
 
 READS_PER_SLICE = 32
-"""Number of records that are compared with a filter before other work has its turn."""
+"""How many records are compared with a filter before yielding to other requests."""
 
 
 async def find_positions(
@@ -23,9 +23,12 @@ async def find_positions(
     count: int,
     before: Position | None = None,
 ) -> list[Position]:
-    """The first `count` positions between `after` and `before` among the contexts of a replica.
-    Where the index does not decide the filter, that takes slices. A context that changes in that
-    time may then be among them although it no longer matches. Raises `Unavailable`."""
+    """Return the sort keys of a replica's first `count` matching contexts between `after` and
+    `before`. Raises `Unavailable`.
+
+    If the index alone cannot answer the filter, the scan yields to other requests. The result may
+    then include a context that has just stopped matching.
+    """
     began_ms, found, has_paused = replica.machine.clock_ms, list[Position](), False
     for one in _scan(replica, wanted, after, count, before):
         if one is None:
@@ -35,7 +38,8 @@ async def find_positions(
             found.append(one)
     if not has_paused or wanted.order == "id":
         return found
-    # A write has moved its context to the beginning, which the scan had passed.
+    # A write during a pause moves its context to the front of the order, which the scan has already
+    # passed.
     older: Position = 1 - began_ms, ""
     moved = [
         one for one in _scan(replica, wanted, after, count, min(older, before or older)) if one
@@ -50,7 +54,8 @@ def _scan(
     count: int,
     before: Position | None,
 ) -> Iterator[Position | None]:
-    """The matches in order, and None after each `READS_PER_SLICE` records."""
+    """Yield the sort keys of matching contexts in order. After every `READS_PER_SLICE` records,
+    yield None so that the caller can pause."""
     changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
     changed = {*changes.contexts, *changes.purged_ids}
     for search in wanted.searches():
@@ -81,7 +86,7 @@ def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
 def _pending(
     replica: Replica, wanted: ListFilter, search: Search, after: Position | None
 ) -> Iterator[Position]:
-    """The results of a search among the contexts with pending changes, in no order."""
+    """Yield the sort keys of the matching contexts that have unflushed changes, in any order."""
     terms, prefix = frozenset(search.terms), wanted.prefix
     for context_id, context in replica.machine.changes.contexts.items():
         if (terms and not terms <= context.index_terms()) or not context_id.startswith(prefix):

@@ -1,12 +1,10 @@
-"""Prepares what a command needs before it is proposed, above all token counts.
+"""Counts tokens and encodes messages before a command is proposed.
 
-Messages become prepared messages: their tokens are counted, and they get the form of the log. The
-context's model decides how tokens are counted, and gives the default budget. The `instructions` and
-`tools` of contexts and policies are counted here too, and so are the cuts of an open message before
-anything other than a save seals it.
+The context's model decides how tokens are counted, and gives the default budget. The instructions
+and tools of contexts and policies, together called the preamble, are counted here too.
 
 A policy is counted only with the tokenizers of its contexts, because each vocabulary takes memory.
-So each shard keeps the sizes of its own copy (`Policy.sizes`).
+So each shard keeps the counts for its own copy (`Policy.sizes`).
 """
 
 import asyncio
@@ -64,14 +62,15 @@ from context_windows.window.preambles import Preamble, Sizes
 from context_windows.window.synthetic_items import ListItem
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
-"""How much of a batch is prepared in one step, in about a millisecond."""
+"""How many messages and characters are counted before yielding to other requests: about 1 ms."""
 
 Result = TypeVar("Result")
 
 
 class MessagePreparer:
-    """Makes prepared messages. One client cannot stall the others: long messages are counted in at
-    most `counting_threads` threads, and long batches and recounts in slices."""
+    """Counts the tokens of messages, and encodes them for the log. So that one client cannot stall
+    the others, long messages go to at most `counting_threads` threads, and long batches yield
+    regularly."""
 
     def __init__(self, counting_threads: int) -> None:
         self._free = asyncio.Semaphore(counting_threads)
@@ -85,9 +84,12 @@ class MessagePreparer:
         strategy: Strategy = DEFAULT_STRATEGY,
         tools: bytes = b"",
     ) -> tuple[PreparedMessage, ...]:
-        """The messages as prepared messages. `has_key`: whether the request has an idempotency
-        key. `strategy` may ask for compressed results, and for the costs in a list. A part that
-        loads one of the deferred `tools` costs its definition."""
+        """Count the tokens of new messages, and encode them for the log.
+
+        `has_key` says whether the request has an idempotency key. `strategy` may require more, such
+        as compressed tool results. A part that loads one of the deferred `tools` is charged for its
+        definition.
+        """
         deferred = NO_COSTS
         if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
             deferred = await _count_deferred(tools, tokenizer)
@@ -108,7 +110,8 @@ class MessagePreparer:
         if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, chars_max):
             return prepare_all(messages, *settings)
         if len(messages) > 1:
-            # A thread would wait for the interpreter's lock after each new word.
+            # Split the batch instead of using a thread, which would wait for the GIL after each new
+            # word.
             half = len(messages) // 2
             first = await self._make(messages[:half], *settings)
             await next_slice()
@@ -116,7 +119,7 @@ class MessagePreparer:
         return await self.in_thread(partial(prepare_all, messages, *settings))
 
     async def in_thread(self, count: Callable[[], Result]) -> Result:
-        """Run a long count in one of the threads."""
+        """Run a slow token count in a thread, once one of the counting threads is free."""
         async with thread_job(), self._free:
             return await asyncio.to_thread(count)
 
@@ -128,8 +131,8 @@ class MessagePreparer:
         tools: bytes,
         keeps_given: bool = True,
     ) -> tuple[Recount, ...]:
-        """New part costs for items of a window. With `keeps_given`, a message with a `token_count`
-        from its client gets none."""
+        """Count the tokens of a window's items again, for another tokenizer or model. With
+        `keeps_given`, a `token_count` that a client supplied is kept."""
         recounts, items, deferred = [], tuple(items), NO_COSTS
         if defers(tools) and any(b'"tool_reference"' in item.unedited_body() for item in items):
             deferred = await _count_deferred(tools, tokenizer)
@@ -146,9 +149,9 @@ class MessagePreparer:
 
 
 def defaults_for(model: str | None, defaults: Defaults, family: str | None = None) -> Defaults:
-    """The defaults of a context with this model, which is an alias if it has a `family`. The budget
-    of a model of unknown size is that of `defaults`, and so is everything without a model. Raises
-    `InvalidRequest` for a family without a model."""
+    """Return the default budget and tokenizer for a model, falling back to `defaults` for what is
+    unknown. With `family`, `model` is an alias for it. Raises `InvalidRequest` for a family without
+    a model."""
     if model is None:
         if family is not None:
             raise InvalidRequest(
@@ -172,7 +175,7 @@ def defaults_for(model: str | None, defaults: Defaults, family: str | None = Non
 
 
 async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
-    """The sizes of both settings. Long ones are counted in a thread."""
+    """Count the tokens of the instructions and tools, in a thread if they are long."""
     if not preamble:
         return Sizes()
     size = len(preamble.instructions) + len(preamble.tools)
@@ -183,13 +186,15 @@ async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
 
 
 def tools_in_force(replica: Replica, config: Config, own: bytes) -> bytes:
-    """The setting `tools` as JSON: a context's `own`, else that of its policy."""
+    """Return the tool definitions that apply, as JSON: the context's `own`, or else its
+    policy's."""
     policy = replica.machine.policies.get(config.policy.ref or "")
     return own or (policy.record.preamble.tools if policy else b"")
 
 
 async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
-    """`deferred_costs`, in a thread if they are many."""
+    """Count the tokens of each tool definition that is loaded on demand, in a thread if they are
+    long."""
     count = partial(deferred_costs, tools, tokenizer)
     await vocabularies.load(tokenizer)
     return await in_thread(count) if len(tools) > tokens.THREAD_CHARS_MIN else count()
@@ -198,8 +203,9 @@ async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
 async def preamble_change(
     old: Preamble, new: Preamble, tokenizer: str, *, recount: bool
 ) -> PreambleChange | None:
-    """What turns a context's own preamble into the `new` one, which has no sizes; None for nothing.
-    Only new values are counted and written to the log. With `recount`, all are counted."""
+    """Return the change from the `old` to the `new` instructions and tools, or None if they are
+    equal. Only changed values are written to the log, and only they are counted unless `recount` is
+    set."""
     instructions = None if new.instructions == old.instructions else new.instructions
     tools = None if new.tools == old.tools else new.tools
     is_same = instructions is None and tools is None and new.overridden == old.overridden
@@ -221,8 +227,8 @@ async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: i
 
 
 async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms: int) -> None:
-    """Give a shard's copy of a policy its sizes for a tokenizer, before a context with that
-    tokenizer refers to it."""
+    """Make sure that the shard has token counts of a policy's instructions and tools for
+    `tokenizer`. Call this before a context with that tokenizer uses the policy."""
     policy = None if ref is None else replica.machine.policies.get(ref)
     if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:
         accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
@@ -236,8 +242,11 @@ async def count_open_cuts(
     rules: Rules,
     replaced_id: str | None = None,
 ) -> None:
-    """Replace the bounds that deltas have left for the cuts of message `open_seq`, unless it has
-    `replaced_id`. Raises `Stale` if another delta comes first, and as `Replica.propose`."""
+    """Count exactly what a streaming message costs when truncated, if deltas of 0.2 have left only
+    upper bounds. Skips the message `replaced_id`, which is about to be overwritten.
+
+    Raises `Stale` if another delta comes first, and the errors of `Replica.propose`.
+    """
     context = replica.context(context_id)
     opened = context and context.meta.open_message(context.meta.open_seq)
     if not (context and opened and opened.has_cut_bounds) or opened.id == replaced_id:
@@ -253,8 +262,8 @@ async def count_open_cuts(
 
 
 def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:
-    """Whether the messages take longer to count than so many characters. By default, a thread must
-    then do it."""
+    """Return whether counting these messages takes longer than counting `chars_max` characters of
+    text. The default is the limit for counting on the event loop."""
     characters = 0
     for message in messages:
         for part in message.parts:
@@ -277,7 +286,7 @@ def _recount(
         count = partial(tokens.count_text, tokenizer)
         pairs = [count_pair(each.key, each.value, count) for each in item.entries]
         return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
-    # Only the server's count has an overhead.
+    # The server adds an overhead for each message, so a total without it came from the client.
     is_given = message["token_count"] == sum(info.tokens for info in item.parts)
     is_recounted = type(item) is MessageItem and item.counts is not None
     if keeps_given and is_given and not is_recounted and item.tokens:

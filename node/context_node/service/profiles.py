@@ -1,13 +1,15 @@
-"""Keeps a user's profile: one short list of facts, with which each new context of that user opens.
+"""Keeps a user's profile: a short list of facts that is shown at the start of each new chat.
 
     entry = await profiles.remember(id, scope, "Lives in Oslo.", [3], [Source("chat-1", 12)], actor)
     await profiles.forget(id, scope, entry.id, [], actor)
 
-A profile is an ordinary context, and each entry one of its messages. Nothing tells which message a
-fact came from. So an entry keeps every chat in which it, or an entry that it replaced, was written.
+A profile is an ordinary context, with one message for each entry. The exact message that a fact
+came from is unknown. So an entry lists as its sources every chat in which it, or an entry that it
+replaced, was written.
 
-Invariants (H8): a source is marked before the entry exists, so that its erasure takes the entry
-along. The sources are withheld before an entry is forgotten or replaced, so a retry finds them.
+Invariants (H8): a source chat is marked as shared before the entry exists, so that an erasure there
+also erases the entry. Sources are blocked from recall before their entry is forgotten or replaced,
+so that a retry can still find them.
 """
 
 import asyncio
@@ -41,13 +43,13 @@ from context_node.state.shard.sharing import RecallScope
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000
-"""Maximum number of sources in all entries of a profile together. Each question that opens a chat
-reads them."""
+"""The most references to source chats that a user's profile may hold. They are all read at the
+start of each new chat."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Profiles(Operations):
-    """The operations on profiles. Each takes the `profile_id` of a scope first."""
+    """The operations on user profiles, which are lists of remembered facts."""
 
     appends: Appends
     writes: Writes
@@ -60,8 +62,8 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """The scope of a context's recall, and its last message. Raises `ContextNotFound`, and
-        `Unprocessable` if it has no scope."""
+        """Return the scope, such as a user, within which a context shares memory, and a reference
+        to its last message. Raises `ContextNotFound`, and `Unprocessable` if it has no scope."""
         replica, context = await find_context(self.shards, context_id)
         if (peers := peers_of(context, replica.machine.policies, self.tenants)) is None:
             raise Unprocessable(
@@ -72,14 +74,14 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def has_new_erasure(self, context_id: str) -> bool:
-        """Whether a context has lost a message since its newest question. Its model may have read
-        that message. Raises `ContextNotFound`."""
+        """Return whether a message was erased since the context's newest user message, in which
+        case the model may still have read it. Raises `ContextNotFound`."""
         history = (await find_context(self.shards, context_id))[1].meta.history
         return any(history.erased_version > version for _, version in history.questions[-1:])
 
     @read(On.SHARD_REPLICA)
     async def entries(self, profile_id: str) -> list[ProfileEntry]:
-        """The oldest first. Raises `ArchiveUnavailable`."""
+        """Return the facts in a user's profile, oldest first. Raises `ArchiveUnavailable`."""
         replica = self.shards.replica_for(profile_id)
         await replica.read_barrier()
         replica.machine.check_serves()
@@ -95,9 +97,12 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> ProfileEntry:
-        """Add an entry in place of those with the ids `replaces`. `asking` has the chat whose model
-        writes it, if any. A text that the profile has only gets the new source, so a retry is safe.
-        Raises `MessageNotFound`, and `Unprocessable` for a secret or a full profile."""
+        """Add a fact to a user's profile, replacing the entries with the ids in `replaces`.
+
+        `asking` names the chat whose model is adding it, if any. If the profile already has this
+        text, only the source is added, so a retry is safe. Raises `MessageNotFound`, and
+        `Unprocessable` for a secret or a full profile.
+        """
         if secrets_in(text):
             raise Unprocessable(
                 "This looks like a key or a password, which is never remembered. Leave that out.",
@@ -116,6 +121,7 @@ class Profiles(Operations):
             if entry is None or {*sources} != {*entry.sources}:
                 entry = await self._add(profile_id, scope, text, sources)
             await self._check_no_erasure(profile_id, entry, old, asking, actor)
+            # Erase the old entries last, so that a failure before this point does not lose them.
             for each in old:
                 if each != entry:
                     await self.erasures.erase_message(profile_id, each.id, actor)
@@ -125,8 +131,8 @@ class Profiles(Operations):
     async def forget(
         self, profile_id: str, scope: RecallScope, id: int, asking: Sequence[Source], actor: Actor
     ) -> None:
-        """Erase an entry, and keep its sources and the `asking` chat from other chats. Raises
-        `MessageNotFound`."""
+        """Erase a fact from a user's profile, and stop other chats from recalling it from its
+        sources or from the `asking` chat. Raises `MessageNotFound`."""
         async with self._turns.setdefault(profile_id, asyncio.Lock()):
             entries = await self.entries(profile_id)
             if (entry := next((each for each in entries if each.id == id), None)) is None:
@@ -150,7 +156,8 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> None:
-        """Erase a new entry if an erasure that came just before it would have taken it along."""
+        """Erase a newly added fact and raise `Unprocessable` if a possible source was erased while
+        it was being added."""
         kept = await self.entries(profile_id)
         is_lost = any(each not in kept for each in old)
         for source in asking:

@@ -1,17 +1,17 @@
-"""Declares where an operation runs, takes it there, and repeats it if its command was stale.
+"""Routes each operation to the node that must run it, and retries writes that became stale.
 
     class Writes(Operations):
         @write(On.SHARD_LEADER)
         async def report_usage(self, context_id: str, request: Usage) -> ContextView: ...
 
-That is the whole declaration. If the operation must run on another node, the router sends the
-arguments there and returns the result, both as MessagePack of the annotated types. So every
-parameter has a type that msgspec can decode, and none is keyword-only. Nodes of two versions call
-each other: the name and the parameters of a released operation never change.
+The decorator is all that an operation needs. If it must run on another node, its arguments and
+result travel as MessagePack. So every parameter needs a type that msgspec can decode, and none may
+be keyword-only. Nodes of two releases call each other, so the name and the parameters of a released
+operation never change.
 
-A method without a decorator runs on the node that is asked. A call from another node is handled or
-refused, never forwarded again. A write whose response was lost is never sent again (P13). A call
-names the client for which it is made, and passes admission control as that client's request.
+A method without a decorator runs locally. A call from another node is handled or refused, never
+forwarded again. A write whose response was lost is never resent (P13). A forwarded call counts as
+its original client's request for admission control.
 """
 
 import asyncio
@@ -37,11 +37,12 @@ from context_node.state.api.errors import Stale, Unavailable
 from context_node.state.shard.commands import Rules
 
 FREE_ATTEMPTS = 2
-"""Attempts that make no other write wait. A late tool result always needs two."""
+"""How often a write is tried before it makes other writes to its context wait. A result for a tool
+call that has left the window always needs two attempts."""
 
 RETRIES_MAX = 8
-"""Maximum number of further attempts. Writes that had begun before can still spoil the first
-ones."""
+"""How often a write is retried while it blocks other writes to its context. Writes that were
+already in progress can still invalidate the first retries."""
 
 
 class On(Enum):
@@ -52,24 +53,26 @@ class On(Enum):
     SHARD_REPLICA = auto()
     """On this node if it has a working replica of that shard, and otherwise on the leader."""
     SYSTEM_LEADER = auto()
-    """As `SHARD_LEADER`, for the system group."""
+    """On the leader of the system Raft group, which holds cluster-wide data such as policies."""
     SYSTEM_REPLICA = auto()
-    """As `SHARD_REPLICA`, for the system group."""
+    """On this node if it has a working replica of the system Raft group, and otherwise on its
+    leader."""
     NODE = auto()
     """On the node whose number is the first argument."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Operations:
-    """A group of operations. A subclass adds a field for each other part that it uses."""
+    """The base class for a group of related operations. Subclasses add their dependencies as
+    fields."""
 
     shards: ShardDirectory
     router: "OperationRouter | None"
-    """None on a node without a cluster."""
+    """Forwards operations to other nodes; None on a standalone node."""
     proposer: "Proposer"
     rules: Rules
     now_ms: Callable[[], int]
-    """Every command has this time, and those for a context have the `rules`."""
+    """Returns the current Unix time in milliseconds, with which commands are stamped."""
 
 
 Self = TypeVar("Self", bound=Operations)
@@ -96,11 +99,11 @@ class _Operation:
     on: On
     call: RemoteCall[*tuple[Any, ...], Any]
     method: Callable[..., Awaitable[Any]]
-    """Runs it on this node."""
+    """The undecorated method, which runs the operation on this node."""
 
 
 _OPERATIONS: defaultdict[str, list[_Operation]] = defaultdict(list)
-"""All that are declared, by the name of their class."""
+"""All declared operations, keyed by the name of their class."""
 
 
 def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Method[Self, P, Result]:
@@ -137,7 +140,8 @@ class OperationRouter:
     async def run(
         self, operation: _Operation, group: Operations, arguments: tuple[Any, ...]
     ) -> Any:
-        """The result of an operation. Raises its errors, and those of `Endpoint.call_leader`."""
+        """Run an operation locally if possible, and otherwise forward it. Raises the operation's
+        errors and those of `Endpoint.call_leader`."""
         if operation.on is On.NODE:
             return await self.endpoint.call(arguments[0], operation.call, None, *arguments)
         shard = self._shard(operation, arguments)
@@ -155,7 +159,7 @@ class OperationRouter:
         return await self.endpoint.call_leader(shard, operation.call, next_caller(), *arguments)
 
     def serve(self, groups: Iterable[Operations]) -> None:
-        """Run the operations that other nodes send on these groups."""
+        """Register the operations of `groups` as handlers for calls from other nodes."""
         for group in groups:
             for operation in _OPERATIONS[type(group).__name__]:
                 self.endpoint.serve(operation.call, partial(self._handle, operation, group))
@@ -200,21 +204,23 @@ class OperationRouter:
 
 
 class Proposer:
-    """Repeats the writes on one node whose commands were stale; see `contexts.apply.checks`.
+    """Retries a write if its context changed between preparing the command and applying it.
 
         await proposer.repeat(context_id, attempt)    # `attempt` reads, counts and proposes
 
-    A busy context could make a slow attempt stale every time. So once a write has been stale twice,
-    the other writes to its context wait until it has ended."""
+    Such a command fails with `Stale`; see `state.apply.checks`. A busy context could starve a slow
+    write, so after two failures, the other writes to that context wait until it has finished.
+    """
 
     def __init__(self) -> None:
         self._retrying: dict[str, asyncio.Event] = {}
-        """By name, the end of the write that is being repeated."""
+        """For each context that a retrying write has blocked, an event that is set when that write
+        ends."""
 
     async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
-        """The result of the first attempt that does not raise `Stale`. `name` is the id of the
-        context, and `attempt` must not call this method. Raises `Unavailable` after `RETRIES_MAX`
-        retries."""
+        """Call `attempt` until it does not raise `Stale`, and return its result. `name` is the
+        context's id. `attempt` must not call this method, or it could deadlock. Raises
+        `Unavailable` after `RETRIES_MAX` retries."""
         for _ in range(FREE_ATTEMPTS):
             while name in self._retrying:
                 await self._retrying[name].wait()

@@ -1,4 +1,4 @@
-"""Builds the groups of a node's operations, and knows whether the node serves."""
+"""Wires together all of a node's operations, and tracks whether the node is ready for requests."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -58,7 +58,7 @@ class NodeState:
         self._reason = "The node is starting."
 
     def ready(self) -> Readiness:
-        """Whether the node serves."""
+        """Return whether the node is ready for requests, and the reason if it is not."""
         return Readiness(self.is_ready, self._reason)
 
     def open(self) -> None:
@@ -71,7 +71,7 @@ class NodeState:
 
 
 class _Common(TypedDict):
-    """The fields of `Operations`, which every group has."""
+    """The constructor arguments that all subclasses of `Operations` share."""
 
     shards: ShardDirectory
     router: OperationRouter | None
@@ -81,8 +81,8 @@ class _Common(TypedDict):
 
 
 class Service:
-    """Has one attribute for each group of operations. In a cluster, the groups also handle the
-    calls of other nodes."""
+    """The entry point to a node's operations, with one attribute for each group, such as `appends`.
+    In a cluster, it also serves them to other nodes."""
 
     def __init__(
         self,
@@ -109,12 +109,14 @@ class Service:
         random_bytes: Callable[[int], bytes],
         bucket: Destination | None,
     ) -> None:
-        """`router` is None without a cluster, and `bucket` without an object storage of files."""
+        """Create all operations. `router` is None on a standalone node, and `bucket` is None if
+        files are not kept in object storage."""
         loader = WindowLoader(histories, preparer.recount, rules)
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )
         self.tenants = Tenants()
+        # Withdrawals and erasures call each other, so the lambda looks up `self.erasures` late.
         self.withdrawals: Withdrawals = Withdrawals(
             **common,
             tenants=self.tenants,
@@ -251,7 +253,7 @@ class Service:
         self._node, self._shards, self._router = node, shards, router
 
     def ready(self) -> Readiness:
-        """Whether this node serves."""
+        """Return whether the node is ready for requests, and the reason if it is not."""
         return self._node.ready()
 
     @property

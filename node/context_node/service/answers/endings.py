@@ -1,4 +1,4 @@
-"""Stores the ending of an answer whose writer has not done so. It runs on the shard's leader."""
+"""Marks an interrupted answer as ended when the app has not done so. Runs on the shard's leader."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,23 +27,25 @@ from context_windows.messages.parts import CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 
 ALTERNATIVES_MAX = 16
-"""Number of branches among which an answer with content is sought."""
+"""The most branches to search for a non-empty answer after a regeneration has failed."""
 
 CANCELLED = "It was cancelled."
-"""The result of a tool call whose answer has ended. The TypeScript client writes the same."""
+"""The error text for a tool call that was pending when its answer was interrupted. The TypeScript
+client writes the same text."""
 
 
 @dataclass(eq=False)
 class Endings:
-    """Each method may be repeated, and raises the errors of an append."""
+    """Records in the history that an answer was interrupted. Each method is idempotent, and raises
+    the errors of an append."""
 
     appends: Appends
     writes: Writes
     histories: HistoryReader
 
     async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
-        """Seal a draft with the text that its followers have seen. Raises `VersionConflict` if the
-        context changes meanwhile, because that may be the writer's own last save."""
+        """Close an unfinished answer, including the text that subscribers have already seen. Raises
+        `VersionConflict` on a concurrent write, which may be the app's own final save."""
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
             return
@@ -61,8 +63,12 @@ class Endings:
             live.drafts.pop(seq, None)
 
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Append an empty answer to a turn that has ended before its first word, or in a tool. No
-        window has such a message. `seq` is the turn's newest message, and so is the result."""
+        """Record `ending` in an empty assistant message, for an answer that was interrupted before
+        its first word or during a tool call. Such a message never enters a window.
+
+        `seq` is the turn's newest message. Returns the new message's seq, or `seq` if none was
+        needed.
+        """
         meta = require_context(live.replica, live.id).meta
         version = meta.version
         if not seq or meta.head_seq != seq:
@@ -74,8 +80,8 @@ class Endings:
         return (await self.appends.append(live.id, Append([empty], if_version=version))).last_seq
 
     async def uncover(self, live: LiveContext, seq: int) -> None:
-        """If `seq` is an empty answer that has taken the place of another one, as after a failed
-        regeneration, make that one's branch active again."""
+        """Switch back to the previous answer if message `seq` is an empty answer that replaced it,
+        as happens after a failed regeneration."""
         meta = require_context(live.replica, live.id).meta
         version = meta.version
         siblings = meta.tree.siblings([seq]).get(seq, []) if seq == meta.head_seq else []
@@ -101,7 +107,7 @@ class Endings:
 
 
 def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
-    """The last revision of a draft."""
+    """Build the final revision of an unfinished answer, with `ending` in its metadata."""
     marks = UNFINISHED, LEASE
     metadata = {name: value for name, value in stored["metadata"].items() if name not in marks}
     message = {**stored, "parts": [_ended(part) for part in stored["parts"]]}
@@ -117,7 +123,8 @@ def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
 
 
 def _ended(part: dict[str, Any]) -> dict[str, Any]:
-    """End a part of the AI SDK. A call that still waited would keep its message open."""
+    """Mark an AI SDK message part as done, or as cancelled if it is a pending tool call, which
+    would otherwise keep its message open."""
     state = str(part.get("state"))
     if part_kind(part) == CALL_AND_RESULT and not state.startswith("output-"):
         kept = {name: value for name, value in part.items() if name != "approval"}

@@ -38,29 +38,32 @@ logger = logging.getLogger("contextstore.service")
 TICK_S = 1.0
 
 STOP_WAIT_S = 1.0
-"""How long a stop waits for the writer's last save, which has all text that its user has seen."""
+"""How long a stop request waits for the app to save the answer itself. That save contains all the
+text that the user has seen."""
 
 LEASES_MAX = 256
 """Maximum number of leases that are held for one context."""
 
 ATTEMPTS_MAX = 8
-"""How often an ending is tried in a row while other writes change the context."""
+"""How often to try ending an answer when concurrent writes keep causing version conflicts."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Leases(Operations):
-    """The operations on leases. Call `check_level` first. Each raises `ContextNotFound` and
-    `ContextTombstoned`."""
+    """The operations on leases, by which an app shows that it is still writing an answer. Call
+    `check_level` first. Each raises `ContextNotFound` and `ContextTombstoned`."""
 
     answers: LiveAnswers
     endings: Endings
     writes: Writes
     level: Callable[[], int]
     _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """By shard: the Raft term in which this node leads it, and for how many ticks it has."""
+    """For each shard that this node leads, the Raft term and the number of ticks it has led so
+    far."""
 
     def check_level(self) -> None:
-        """Raise `Unprocessable` while the cluster may have nodes that know no leases."""
+        """Raise `Unprocessable` while the cluster may still have older nodes without support for
+        leases."""
         if self.level() < LEASE_LEVEL:
             raise Unprocessable(
                 "Leases, live text and stops begin when the cluster's upgrade is finalized. Run"
@@ -69,8 +72,8 @@ class Leases(Operations):
 
     @write(On.SHARD_LEADER)
     async def acquire_lease(self, context_id: str, lease_id: str, seq: int) -> LeaseView:
-        """Take a lease for the turn whose newest message is `seq`, or keep it. Its status is `lost`
-        if another worker has the turn. Raises `RateLimited` above `LEASES_MAX`."""
+        """Acquire or refresh the lease to answer after message `seq`. The returned status is `lost`
+        if another worker is already answering. Raises `RateLimited` above `LEASES_MAX`."""
         live = await self._find(context_id, lease_id)
         if (lease := live.leases.get(lease_id)) is not None and lease.status != "lost":
             lease.idle_ticks, lease.seq = 0, seq
@@ -84,6 +87,7 @@ class Leases(Operations):
                 return LeaseView("lost")
         lease = _add(live, lease_id)  # It keeps other workers out during the wait below.
         lease.seq = seq
+        # A worker that was waiting when the user pressed stop must not restart the answer.
         if any(lease_id in each.stopped_waiting for each in earlier):
             lease.stop()
         is_granted = False
@@ -96,8 +100,8 @@ class Leases(Operations):
 
     @read(On.SHARD_LEADER)
     async def renew_lease(self, context_id: str, lease_id: str, known: Renewal) -> LeaseView:
-        """Keep a lease, and wait as `known` asks. An unknown lease is taken on trust, because an
-        earlier leader may have granted it."""
+        """Renew a lease, and wait up to `known.wait_s` for its state to differ from `known`. An
+        unknown lease is accepted, because an earlier leader may have granted it."""
         live = await self._find(context_id, lease_id)
         lease = live.leases.get(lease_id) or _add(live, lease_id)
         if lease.status != "lost":
@@ -113,8 +117,9 @@ class Leases(Operations):
     async def release_lease(
         self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
     ) -> None:
-        """Give up a lease, so that another worker can take its turn at once. `seq` is the turn's
-        newest message. `ending` is stored unless the answer has one."""
+        """Release a lease, so that another worker can take over at once. `seq` is the turn's newest
+        message. `ending` says why the answer was interrupted, and is stored unless it has already
+        ended."""
         live = await self._find(context_id, lease_id)
         lease = live.leases.get(lease_id) or _add(live, lease_id)
         if lease.status != "lost":  # Otherwise another worker may be at the same message.
@@ -123,8 +128,8 @@ class Leases(Operations):
 
     @write(On.SHARD_LEADER)
     async def stop_answers(self, context_id: str, seq: int | None) -> int:
-        """Stop the answer with the draft `seq`, or all answers in progress, and return their
-        number. Their drafts are sealed when this returns."""
+        """Stop the unfinished answer at `seq`, or all of them if `seq` is None. Returns their
+        number, once their messages are closed."""
         live = await self._find(context_id, None)
         seqs = [each for each in live.drafts if seq in (None, each)]
         writers = {live.drafts[each].lease_id for each in seqs}
@@ -171,7 +176,8 @@ class Leases(Operations):
         return ticks if replica.leads and term == replica.group.term else 0
 
     async def _find(self, context_id: str, lease_id: str | None) -> LiveContext:
-        """Only a call about an unknown lease pays for a read barrier."""
+        """Return a context's leases and unfinished answers. Skips the read barrier if the lease is
+        already known, which keeps renewals cheap."""
         live = self.answers.contexts.get(context_id)
         if live and lease_id in live.leases and live.replica is self.shards.replica_for(context_id):
             return live
@@ -183,8 +189,9 @@ class Leases(Operations):
         return live
 
     async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
-        """Whether no worker can still hold this turn from an earlier leader. The first worker of a
-        turn uses up an idempotency key, so a new question never waits after an election."""
+        """Return whether it is certain that no earlier leader's lease for this question is still
+        held. The first worker claims an idempotency key, so a new question never has to wait after
+        an election."""
         # The patch changes nothing: it removes a field that never existed. Clients make the same
         # request while the cluster has no leases.
         claim = PatchMetadata({f"lease {lease_id}": None}, key=f"lease-{_turn_of(lease_id)}")
@@ -216,7 +223,8 @@ class Leases(Operations):
                 del live.drafts[seq]
 
     async def _end(self, live: LiveContext, lease_id: str, ending: Interruption | None) -> None:
-        """Store the ending first and free the turn last, so that the next worker sees it."""
+        """End a lease's answer, and then release the lease. This order lets the next worker see how
+        the answer ended."""
         lease = live.leases.setdefault(lease_id, Lease())
         for _ in range(ATTEMPTS_MAX):
             with suppress(VersionConflict):
@@ -232,7 +240,8 @@ class Leases(Operations):
 
 
 def _revoke_replaced(live: LiveContext, new_id: str) -> None:
-    """A new turn replaces those that answer the same message, or one that an edit has replaced."""
+    """Revoke the leases that a new lease supersedes: those for the same message, and those whose
+    message is no longer on the active branch."""
     branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
     for lease_id, lease in live.leases.items():
         is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new
@@ -242,7 +251,7 @@ def _revoke_replaced(live: LiveContext, new_id: str) -> None:
 
 
 def _turn_of(lease_id: str) -> str:
-    """The turn that a lease locks; empty if it locks none."""
+    """Return the `TURN` of a lease id of the form `TURN:WORKER`, or "" for any other id."""
     return lease_id.rpartition(":")[0]
 
 

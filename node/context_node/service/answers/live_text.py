@@ -1,8 +1,7 @@
-"""Carries the text that is written between two saves of a draft to its followers, without Raft.
+"""Delivers a streaming answer's unsaved text to subscribers, without going through Raft.
 
-The writer sends each piece to the shard's leader. A node with followers of its own asks the leader
-for the next piece, with one waiting call for each draft however many follow it. That call also
-tells the leader that the draft is followed.
+The app sends each piece of text to the shard's leader. Any other node with subscribers long-polls
+the leader, with one call for each answer. That call also tells the leader that someone is watching.
 """
 
 import asyncio
@@ -17,7 +16,7 @@ from context_node.state.api.answers import LEASE_LEVEL, Piece
 from context_node.state.api.errors import ApiError, MessageNotFound, TooLarge
 
 WATCH_S = 2
-"""Maximum time that a node waits for a piece before it asks again."""
+"""The timeout of a long poll to the leader for an answer's new text."""
 
 RETRY_S = 0.25
 """Pause after a call that has failed, as it does during an election."""
@@ -25,7 +24,8 @@ RETRY_S = 0.25
 
 @dataclass(kw_only=True, eq=False)
 class LiveText(Operations):
-    """The operations on live text. Each raises `MessageNotFound` if the message is no draft."""
+    """The operations on the unsaved text of streaming answers. Each raises `MessageNotFound` if the
+    message is not an unfinished answer."""
 
     answers: LiveAnswers
     level: Callable[[], int]
@@ -35,8 +35,9 @@ class LiveText(Operations):
     async def show_piece(
         self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
     ) -> None:
-        """Show a piece to the followers of its draft. `may_store` is `Draft.may_store_piece`.
-        Raises `TooLarge` if the draft could not be saved with it."""
+        """Send an answer's unsaved text to its subscribers. With `may_store`, the node saves the
+        text if it has to end the answer itself. Raises `TooLarge` if the message would exceed its
+        limit."""
         live = self._with_draft(context_id, piece.seq)
         draft = live.drafts[piece.seq]
         if draft.size_bytes + len(piece.text.encode()) > message_bytes_max:
@@ -50,16 +51,19 @@ class LiveText(Operations):
 
     @read(On.SHARD_LEADER)
     async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
-        """Return a draft's live text as soon as it differs from `known`, or after `WATCH_S`."""
+        """Return an answer's unsaved text as soon as it differs from `known`, or after
+        `WATCH_S`."""
         live = self._with_draft(context_id, seq)
         draft = live.drafts[seq]
+        # Longer than one poll, so that the answer still counts as watched between two polls.
         draft.watched_ticks = 2 * WATCH_S
         live.notify()
         await live.wait_until(lambda: draft.piece != known or not live.replica.leads, WATCH_S)
         return self.answers.piece(context_id, seq)  # It may have been erased during the wait.
 
     async def keep_relaying(self, spawn: Spawn) -> None:
-        """Fetch live text for the followers on this node, until cancelled."""
+        """Fetch the unsaved text of answers from their leaders for this node's subscribers, until
+        cancelled."""
         while True:
             with suppress(TimeoutError):  # Nothing announces that a leadership has moved.
                 async with asyncio.timeout(1):

@@ -1,1 +1,1 @@
-"""Appends, steps, and deltas of streaming messages."""
+"""Appends messages to contexts, and optionally returns the new window in the same call."""

@@ -1,9 +1,9 @@
-"""Appends messages: counts their tokens, and proposes them as one command. An agent's step is an
-append and then a read of the window, as one operation.
+"""Appends messages: counts their tokens, and proposes them to Raft as one command. A step is an
+append followed by a read of the window, in one operation.
 
-Messages that a read has returned may be appended as they are. Their `parent` counts where the copy
-keeps their numbering, as that of an export does. The copy of a single branch has other seqs, and is
-a plain history.
+Messages that a read has returned can be appended unchanged, to copy a chat. Their `parent` fields
+are honoured if the copy keeps their numbering, as the import of a full export does. A copy of a
+single branch gets different seqs, and becomes a linear history.
 """
 
 import asyncio
@@ -77,12 +77,13 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 logger = logging.getLogger("contextstore.service")
 
 FORWARDED_BYTES_MAX = 32 << 20
-"""Size of the largest window of a step in a cluster: half of a frame between nodes. A response that
-does not fit a frame would hide that the append has succeeded."""
+"""The largest window that an append returns in a cluster: half of the maximum frame between nodes.
+A response that did not fit into a frame would hide that the append has succeeded."""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
-    """The result of an append, and the window after it or the reason why there is none."""
+    """The result of an append, with either the new window or the error that prevented reading
+    it."""
 
     appended: Appended
     window: WindowJson | None = None
@@ -91,17 +92,20 @@ class Stepped(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Retry:
-    """What the next attempt of an append must know of the stale ones."""
+    """The state kept between the attempts of an append. An attempt fails with `Stale` if the
+    context has changed since its command was prepared, or if the command lacks a tool call."""
 
     count: int = 0
-    """How many there were."""
+    """The number of attempts that have failed with `Stale`."""
     calls: Sequence[str] = ()
-    """Tool calls that the window lacks for the append's results."""
+    """The ids of tool calls that the new messages answer, but that are not in the window. The next
+    attempt loads them from the history."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Appends(Operations):
-    """The operations that append whole messages, or read a window for the settings of a call."""
+    """The operations that append messages, or read a window under settings sent with the
+    request."""
 
     windows: WindowReads
     histories: HistoryReader
@@ -112,7 +116,8 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """`MessageErasures.check_derived`."""
+    """Checks a context's new messages, from the given seq on, for sources that were already erased.
+    This is `MessageErasures.check_derived`."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -130,8 +135,11 @@ class Appends(Operations):
     async def step(
         self, context_id: str, request: Append, read: ReadWindow, timeout_s: float
     ) -> Stepped:
-        """Append, and read the window. Raises only the errors of `append`. The window is given up
-        `timeout_s` after the call, so that the caller learns of the append in time."""
+        """Append messages, and return the new window too.
+
+        Raises only the errors of `append`; a failed read is reported in the result. The read is
+        abandoned `timeout_s` after the call began, so that the caller learns of the append in time.
+        """
         if self.router is not None:
             timeout_s = min(timeout_s, self.router.wait_s_max)
         until_s = asyncio.get_running_loop().time() + timeout_s
@@ -145,8 +153,12 @@ class Appends(Operations):
     async def window_for(
         self, context_id: str, settings: CallSettings, read: ReadWindow, may_write: bool
     ) -> WindowJson | None:
-        """The window for the settings of a call. None if they are not in force, unless it
-        `may_write`. Raises `SettingsNeeded`, and as `WindowReads.window`."""
+        """Return the window for the caller's settings. Applying new settings is a write, so without
+        `may_write` this returns None if they differ from the context's.
+
+        Raises `SettingsNeeded` for an unknown settings hash, and the errors of
+        `WindowReads.window`.
+        """
         async with self.settings.turn(context_id):
             replica, context = await find_context(self.shards, context_id)
             if may_write and context.meta.status == ACTIVE:
@@ -168,8 +180,8 @@ class Appends(Operations):
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
     ) -> WindowJson:
-        """The window for settings that were just put in force. No read barrier is needed: the
-        replica has applied the call, and all writes before it (H5)."""
+        """Read the window right after a write, and check that the caller's settings still apply. No
+        read barrier is needed: the replica has applied that write and all earlier ones (H5)."""
         window = await self.windows.read_on(replica, context_id, read)
         if settings is not None and not self.settings.are_in_force(
             replica, context_id, settings, read
@@ -181,6 +193,8 @@ class Appends(Operations):
     async def _stepped(
         self, context_id: str, appended: Appended, reading: Awaitable[WindowJson], until_s: float
     ) -> Stepped:
+        # The append is committed. Raising an error now would make the client believe that it had
+        # failed.
         error: ApiError
         try:
             async with asyncio.timeout_at(until_s):
@@ -283,6 +297,7 @@ class Appends(Operations):
         )
         context = replica.machine.contexts.get(context_id)
         if context is not None and context.meta.opened:
+            # This append may close a streaming message, whose token counts must be exact by then.
             only_id = messages[0].id if len(messages) == 1 else None
             await count_open_cuts(
                 replica, context_id, self.preparer, self.now_ms(), self.rules, only_id
@@ -310,7 +325,8 @@ class Appends(Operations):
         if request.lease:
             self.answers.check_writer(replica.context(context_id), request.lease)
         appended = await self._propose(replica, command, retry)
-        # An import gives times, and may bring a context before the one that it names.
+        # Messages with their own timestamps come from an import, which may not have reached their
+        # source context yet.
         if any(may_be_derived(each.fields) and not each.at_ms for each in messages):
             await self.check_derived(context_id, appended.first_seq)
         if appended.recall is not None:
@@ -323,8 +339,9 @@ class Appends(Operations):
     async def _find_config(
         self, replica: Replica, context_id: str, create: Defaults | None
     ) -> Config:
-        """The configuration of a context, or of the new one that `create` describes. The policy of
-        a new one is counted with its tokenizer."""
+        """Return the context's configuration, or the one it would get if created with the defaults
+        `create`. For a new context, also count its policy's instructions and tools with its
+        tokenizer."""
         context = replica.machine.contexts.get(context_id) or replica.context(context_id)
         if context is None and create is None:
             # "Not found" must be linearizable too.
@@ -342,7 +359,8 @@ class Appends(Operations):
     async def _with_parent(
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
-        """The command with the window of the branch on which its messages go."""
+        """Add the parent of the new messages to the command. If that switches branches, also add
+        the window of the parent's branch."""
         await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
         context = replica.context(command.context_id)
@@ -354,7 +372,8 @@ class Appends(Operations):
         if (seq := await self._find_parent(replica, context, request)) is None:
             return command
         first_id = request.messages[0].id
-        # A client's retry and the next revision of the open message switch nothing.
+        # A known message id means a client's retry or another save of a streaming message. Neither
+        # switches branches, so no window is loaded.
         if not retry.count and first_id and id_rows(context, [first_id], replica.store):
             return replace(command, parent=NewHead(seq))
         if request.parent is not None and seq != context.meta.head_seq:
@@ -362,7 +381,8 @@ class Appends(Operations):
         return replace(command, parent=await self.loader.new_head(replica, context, seq))
 
     async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
-        """The message that the first one of the request follows; None for the head."""
+        """Return the seq of the first new message's parent, or None to continue the active
+        branch."""
         meta, first = context.meta, request.messages[0]
         if request.replaces is not None:
             return meta.tree.parent(find_seq(replica, context, request.replaces))
@@ -380,8 +400,8 @@ class Appends(Operations):
         return None
 
     async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
-        """Propose the command, with the calls that an earlier attempt lacked. If it raises `Stale`,
-        `retry` is ready for the next attempt."""
+        """Propose the command, adding any old tool calls that the previous attempt lacked. Updates
+        `retry` before it raises `Stale`."""
         if retry.calls and (context := replica.context(command.context_id)) is not None:
             command, meta = _with_window_basis(command, context), context.meta
             parent = command.parent
@@ -398,8 +418,8 @@ class Appends(Operations):
 
 
 def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessages:
-    """The command for which old messages will be read. It keeps the model for which its new
-    messages were counted, and the window of an earlier read."""
+    """Make the command fail with `Stale` if the window is rewritten before it is applied. Call this
+    before reading old messages for the command. Its existing preconditions are kept."""
     assert command.basis is not None
     if command.basis.epoch is not None:
         return command
@@ -410,8 +430,8 @@ def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessa
 
 
 def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
-    """The positions of the messages that name another parent than the one before them. Raises
-    `InvalidRequest` for a parent that does not come before its message."""
+    """Return the indexes at which a batch starts a new branch, because a message's parent is not
+    the preceding message. Raises `InvalidRequest` if a parent does not precede its child."""
     starts = []
     for position, (before, message) in enumerate(pairwise(messages), 1):
         if message.parent is None or message.parent == before.seq:
@@ -419,6 +439,7 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
         if message.seq is not None and message.parent >= message.seq:
             field = f"messages[{position}].parent"
             raise InvalidRequest(f"{field} must be less than the seq of its message.", field=field)
+        # A gap in the seqs means that a single branch was copied, which stays linear.
         if message.seq is None or message.seq - 1 == before.seq:
             starts.append(position)
     return starts

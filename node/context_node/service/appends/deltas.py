@@ -1,7 +1,7 @@
-"""Serves the deltas of 0.2's clients, which send only the new text of a growing message.
+"""Supports clients of 0.2, which save a streaming message by sending only its new text (a delta).
 
-The leader makes the whole revision, and appends it. So this release proposes no `GrowMessage`, and
-the next one can stop applying it. Live text (`service.answers`) has taken the place of deltas.
+The leader builds the complete message and appends that. So this release never proposes
+`GrowMessage`, and the next can stop applying it. Newer clients use live text (`service.answers`).
 """
 
 from collections.abc import Sequence
@@ -36,17 +36,19 @@ from context_windows.preparation.new_messages import NewMessage
 
 @dataclass(kw_only=True, eq=False)
 class Deltas(Operations):
-    """The operation that saves a delta."""
+    """The operation that adds text to a streaming message, for clients of 0.2."""
 
     appends: Appends
 
     @write(On.SHARD_LEADER)
     async def append_delta(self, context_id: str, delta: Delta) -> Appended:
-        """Add text to the open message. A delta that comes again gets its first result.
+        """Add text to a streaming message. A retry returns the result of the first attempt.
 
-        Raises `VersionConflict` if the message is sealed or has another revision than the delta
-        expects, `MessageNotFound`, `Unprocessable` for a wrong path, `TooLarge`, and as `append`.
+        Raises `VersionConflict` if the message is finished or is not at the expected revision,
+        `MessageNotFound`, `Unprocessable` for a wrong path, `TooLarge`, and the errors of an
+        append.
         """
+        # The idempotency key is derived from the delta, so that a retry cannot add its text twice.
         asked = msgspec.msgpack.encode([delta.base_version, delta.changes, delta.open])
         digest = blake2b(asked, digest_size=DIGEST_BYTES).digest()
         key = "delta " + blake2b(delta.message_id.encode(), key=digest, digest_size=16).hexdigest()
@@ -67,7 +69,8 @@ class Deltas(Operations):
 
 
 def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
-    """The next revision, as an append of all of it would give it. Raises an `ApiError`."""
+    """Apply a delta to a stored message, and validate the result like a newly appended message.
+    Raises an `ApiError`."""
     if sum([len(change.text) for change in delta.changes]) > delta.message_bytes_max:
         raise _too_large("message", delta.message_bytes_max)
     try:
@@ -93,7 +96,8 @@ def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
 
 
 def _changed(stored: dict[str, Any], delta: Delta) -> tuple[Any, Any, Any]:
-    """The new parts, metadata and source. Paths lead into the message as its client wrote it."""
+    """Return a message's parts, metadata and source after applying a delta. The delta's paths refer
+    to the format in which the client sent the message."""
     source = stored.get("source")
     original = {"parts": stored["parts"], "metadata": stored["metadata"]}
     if source is not None:
@@ -126,8 +130,8 @@ def _too_large(name: str, bytes_max: int) -> TooLarge:
 
 
 def _with_text(value: Any, path: Sequence[str | int], text: str) -> Any:
-    """A copy of JSON with more text in one string. Raises `LookupError` if there is none, or if
-    it ends with a file."""
+    """Return a copy of a JSON value with `text` appended to the string at `path`. Raises
+    `LookupError` if there is no such string, or if it ends with a placeholder for a file."""
     if not path and type(value) is str and not parse_stub(value[-STUB_CHARS:]):
         return value + text
     if not path or (type(value), type(path[0])) not in ((dict, str), (list, int)):

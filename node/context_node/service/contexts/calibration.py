@@ -1,4 +1,7 @@
-"""Finds how many tokens a provider has counted more than the store: the extra of one report."""
+"""Corrects the store's token counts from the usage that providers report.
+
+The correction, called the extra, is the provider's count minus the store's.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import takewhile
@@ -12,21 +15,26 @@ from context_windows.tokens.vocabularies import ESTIMATES
 from context_windows.window.items import Item
 
 USAGE_TOLERANCE_MIN = 50
-"""Providers' counts that differ by this many tokens, or by 2 %, from what is known change nothing.
-So most reports cost no write."""
+"""A provider's count is ignored if it is within this many tokens, or 2 %, of the expected count. So
+most usage reports cost no write."""
 
 SUM_RATIO_MIN = 1.7
-"""Two passes cost at least twice the window, which the store may have counted too high."""
+"""The ratio of billed tokens to window tokens from which a report may be the sum of several model
+calls. It is below 2 because the store's count may be too high."""
 
 BILLED_RATIO_MIN = 0.6
-"""An answer that was billed a smaller share of the window has not read all of it."""
+"""Usage below this share of the window's tokens is ignored: the model cannot have read all of
+it."""
 
 
 def reported_extra(
     context: Context, billed: int, used: int, new: Sequence[PartInfo] = ()
 ) -> int | None:
-    """The extra for a window of `used` tokens. None if it says nothing new, or is not credible for
-    one window. `new` are parts of the last turn that the window does not have yet."""
+    """Return the token correction for a window that the store counted as `used` and the provider as
+    `billed`. Returns None if the correction is already known or is implausible.
+
+    `new` holds the parts of the last turn that are not in the window yet.
+    """
     extra = calibration(context.meta) + billed - used
     tolerance = max(USAGE_TOLERANCE_MIN, billed // 50)
     if (
@@ -42,11 +50,13 @@ def reported_extra(
 def answered_extra(
     context: Context, given: Sequence[NewMessage], prepared: Sequence[PreparedMessage]
 ) -> int | None:
-    """`reported_extra` for an append whose last message has the usage of its response. Its model
-    has read the window and the new messages, without the answer at their end."""
+    """Return the token correction implied by the usage attached to an appended answer, or None. The
+    model is assumed to have read the window and the new messages before that answer."""
     meta, window, last = context.meta, context.window, given[-1]
     model, writer = meta.config.model, last.usage.model if last.usage else ""
     is_named = model and writer not in ("", meta.config.alias)
+    # A count from another tokenizer, or for a window that has since been rewritten, is not
+    # comparable.
     if is_named and model_profile(writer).tokenizer != model_profile(model).tokenizer:
         return None
     if last.window_version is not None and last.window_version < window.rewritten_version:
@@ -59,11 +69,12 @@ def answered_extra(
     used += sizes.sent_in((last.source or {}).get("format", "parts")).tools - sizes.tools
     used -= sum(each.tokens for each in answer)
     billed, parts = last.billed_tokens, [part for each in prepared for part in each.parts]
-    # A UI message with a tool has the sum of its steps.
+    # An AI SDK UI message with a tool call reports the summed usage of all its steps.
     if billed < BILLED_RATIO_MIN * used or any(part.kind == CALL_AND_RESULT for part in parts):
         return None
     if model and meta.config.tokenizer not in ESTIMATES:
-        # Text is counted exactly. What was counted too high, such as a file, may leave at once.
+        # Text is counted exactly, so an overcount comes from something like a file, which may soon
+        # leave the window. Never correct below our own count.
         billed = max(billed, used - max(0, calibration(meta)))
     return reported_extra(context, billed, used, parts)
 
@@ -73,16 +84,14 @@ def _is_answer(message: PreparedMessage | Item) -> bool:
 
 
 def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]) -> bool:
-    """Whether a report of `input_tokens` for a window of `used_tokens` may be of several passes.
-    `parts` are those of the last turn.
+    """Return whether a provider's `input_tokens` may be the sum of several model calls, given a
+    window of `used_tokens` and the `parts` of its last turn.
 
-    An answer can take several passes of the model, and its usage then adds them up. Some usage says
-    so (`formats.reading.usage`). That of OpenAI's hosted tools, of Anthropic's code execution and
-    the AI SDK's `totalUsage` does not, so the window is asked too. Taken for one window, such a sum
-    would evict most of it.
+    OpenAI's hosted tools, Anthropic's code execution and the AI SDK's `totalUsage` report such sums
+    without saying so. Mistaking a sum for the window's size would evict most of the window.
 
-    A true count is as high if the app's tools cost as much as the window. Ignoring it does no harm:
-    later reports are taken, when the window is larger.
+    A real count can be as high, if the app's tools cost as much as the window. Ignoring it is
+    harmless: later reports are accepted once the window has grown.
     """
     if any(part.kind == HOSTED for part in parts):
         return True
@@ -91,7 +100,8 @@ def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]
 
 
 def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
-    """The parts behind the last question that has an answer, newest first."""
+    """Yield the parts of the messages after the last answered user message, newest message
+    first."""
     is_answered = False
     for item in newest_first:
         if item.role != "user" or item.is_results_alone():

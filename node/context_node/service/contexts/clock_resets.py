@@ -1,4 +1,4 @@
-"""Repairs the times that a wrong clock has left in a shard."""
+"""Repairs the future timestamps that a wrong clock has left in a shard."""
 
 import asyncio
 from contextlib import suppress
@@ -21,10 +21,11 @@ CONTEXTS_AT_ONCE = 50
 
 @dataclass(kw_only=True, eq=False)
 class ClockResets(Operations):
-    """See `contexts.shard.clock_resets`."""
+    """The operation that moves future timestamps back to the present. See
+    `state.shard.clock_resets`."""
 
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """A scan holds many records, so a node makes one at a time."""
+    """Allows one scan at a time on this node, because a scan holds many records in memory."""
 
     def check_shard(self, shard: int) -> None:
         """Raises `Unprocessable` unless the cluster has this shard."""
@@ -33,9 +34,12 @@ class ClockResets(Operations):
 
     @write(On.SHARD_LEADER)
     async def reset_clock(self, shard: int, confirmed_ms: int) -> int:
-        """Set the time of a shard to the present, and that of up to `CONTEXTS_PER_CALL` of its
-        contexts. Returns their number: call it until that is 0. Raises `Unprocessable` unless
-        `confirmed_ms`, the caller's own time, is the present one."""
+        """Reset the shard's clock, and the future timestamps of up to `CONTEXTS_PER_CALL` contexts,
+        to the present. Returns the number of contexts; repeat until it is 0.
+
+        Raises `Unprocessable` if the caller's time, `confirmed_ms`, disagrees with the node's
+        clock.
+        """
         replica = await stored_replica(self.shards, shard)
         replica.machine.check_serves()
         now_ms = self.now_ms()

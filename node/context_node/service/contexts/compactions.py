@@ -1,4 +1,4 @@
-"""Compacts windows on request, and shows what a policy would do, without writing."""
+"""Compacts windows on request, and previews what a policy would do to a conversation."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
@@ -63,24 +63,26 @@ from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem
 
 REPLAYED_MAX = 10_000
-"""Maximum number of messages that a policy is tried on, the newest of a conversation."""
+"""How many of a conversation's newest messages a policy preview replays at most."""
 
 REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
-"""The same for their size. A response may have them twice."""
+"""The maximum total size of the messages in a policy preview. The response may contain them
+twice."""
 
 REPLAY_S = 20.0
-"""Longest time for a replay. Thousands of tool results without a call would take minutes."""
+"""The timeout of a policy preview. Thousands of tool results without a call would take minutes."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Compactions(Operations):
-    """The operations that rewrite a window, or preview that."""
+    """The operations that compact a window on request, or preview a policy."""
 
     writes: Writes
     loader: WindowLoader
     preparer: MessagePreparer
     _replays: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
-    """One replay at a time: each needs a processor, and all messages in memory."""
+    """Allows one preview at a time, because each occupies a core and holds all its messages in
+    memory."""
 
     @write(On.SHARD_LEADER)
     async def compact(self, context_id: str, request: Compact) -> Rewritten:
@@ -97,7 +99,8 @@ class Compactions(Operations):
     async def _rewrite_command(
         self, context_id: str, request: Compact
     ) -> tuple[Replica, RewriteWindow | RebuildWindow]:
-        """The command for `compact`, and the replica that takes it."""
+        """Build the command for a compaction request, and return it with the replica to propose it
+        on."""
         replica, context = await find_with_memory(self.shards, context_id)
         if request.rebuild:
             return replica, await self._rebuild_command(replica, context, request)
@@ -147,8 +150,8 @@ class Compactions(Operations):
     async def _rebuild_command(
         self, replica: Replica, context: Context, request: Compact
     ) -> RebuildWindow:
-        # Fixed here, as more messages may be appended while the archive is read.
-        # Without the open messages, which may change before the command is applied.
+        # Fix the range now, because more messages may arrive while the archive is read. It excludes
+        # streaming messages, which may change before the command is applied.
         basis, through_seq = window_basis(context), context.meta.sealed_seq
         sealed = Branch(context.meta.visible().between(1, through_seq))
         messages = await self.loader.newest(replica, context, sealed)
@@ -166,9 +169,12 @@ class Compactions(Operations):
 
     @read(On.SHARD_LEADER)
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
-        """Replay a conversation under its present settings and under those of the request. With
-        messages in the request, `context_id` may be any: every shard has the named policies. Then
-        the present settings are those of a new context. Raises `Overloaded` after `REPLAY_S`."""
+        """Replay a conversation under both its current settings and the requested ones, without
+        writing. Raises `Overloaded` after `REPLAY_S`.
+
+        If the request brings its own messages, `context_id` only selects a shard, and the
+        comparison is with the settings of a new context.
+        """
         try:
             async with asyncio.timeout(REPLAY_S), self._replays:
                 return await self._preview_policy(context_id, request)
@@ -217,7 +223,8 @@ class Compactions(Operations):
         return PolicyPreview(min(messages, default=1), max(messages, default=0), *trials)
 
     async def _newest(self, replica: Replica, context: Context) -> dict[int, NewMessage]:
-        """By seq, the newest messages of the active branch, as if they were to be appended."""
+        """Return the newest messages of the active branch, keyed by seq, in the form of an
+        append."""
         pinned = pinned_seqs(context.window_extents())
         rows: list[StoredMessage] = []
         end, size = context.meta.head_seq + 1, 0
@@ -236,7 +243,8 @@ class Compactions(Operations):
 def _check_replaced_files(
     context: Context, request: Compact, replacement: Sequence[PreparedMessage]
 ) -> None:
-    """A summary holds no files. Those of the messages that it covers last as long as it does."""
+    """Raise `Unprocessable` if a summary includes a large file that none of the messages it
+    replaces has. Only messages in the history keep a file stored."""
     first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
     for file in (file for message in replacement for file in message.files):
         held = context.files.get(file.digest)
@@ -258,9 +266,10 @@ async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preambl
 
 
 def _as_new(row: StoredMessage, is_pinned: bool) -> NewMessage:
-    """A stored message without the costs that were counted for its context's settings."""
+    """Convert a stored message back into a new one, so that it can be counted under other
+    settings."""
     stored, info = msgspec.json.decode(row.body), info_decoder.decode(row.info)
-    # Only the server's count has an overhead.
+    # The server adds an overhead for each message, so a total without it came from the client.
     is_given = info.tokens == sum(part.tokens for part in info.parts)
     return NewMessage(
         info.role,
@@ -312,5 +321,5 @@ def _trial(
 
 
 def _messages(items: Iterable[Item]) -> list[Range]:
-    """The messages of a window, as ascending ranges."""
+    """Return the seqs of the messages among a window's items, as ascending ranges."""
     return merged((item.seq, item.seq) for item in items if type(item) is MessageItem)

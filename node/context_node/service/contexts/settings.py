@@ -1,12 +1,12 @@
-"""Puts settings in force: those of a PUT, which stay, and those that a call carries.
+"""Applies a context's settings: its own from a PUT, and overrides sent with an append or a read.
 
     async with settings.turn(context_id):
         if_version = await settings.apply(replica, context_id, call, if_version=if_version)
         ...    # append, and read the window
 
-A context has one window. When its settings change, the same command gives it the window for the new
-ones (W12). The calls that change settings or rely on them take turns on the leader, so each gets
-the window for its own.
+A context stores one window. The command that changes its settings also installs the matching window
+(W12). Requests that change settings or rely on them hold a lock on the leader, so each gets the
+window for its own settings.
 """
 
 import asyncio
@@ -85,11 +85,13 @@ class ContextSettings:
     _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     def turn(self, context_id: str) -> asyncio.Lock:
-        """Hold this from `apply` until the window is read."""
+        """Return the lock on a context's settings. Hold it from `apply` until the window has been
+        read."""
         return self._turns.setdefault(context_id, asyncio.Lock())
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
-        """The command for these settings, without token counts and without a window."""
+        """Build the command that stores these settings. Token counts and the new window are added
+        later."""
         check_numbers(
             None if request.token_budget == FOLLOW_POLICY else request.token_budget,
             request.trigger_ratio,
@@ -148,7 +150,8 @@ class ContextSettings:
         call: CallSettings | None,
         read: ReadWindow | None = None,
     ) -> bool:
-        """Whether a context exists, and has the settings of a call. None stands for any."""
+        """Return whether the context exists and already has the settings in `call`, if any are
+        given."""
         if (context := replica.context(context_id)) is None:
             return False
         if call is None or _has_hash(context, call, read):
@@ -168,9 +171,12 @@ class ContextSettings:
         if_version: int | None = None,
         may_create: bool = False,
     ) -> int | None:
-        """Put the settings of a call in force, and refill the window if it has room for messages
-        that it has lost. Returns what `if_version` has become by that. Raises `SettingsNeeded` if
-        the call has only a hash, and the context has another one."""
+        """Apply the settings sent with a request, and bring old messages back into the window if
+        they now fit.
+
+        Returns `if_version`, advanced past this write if it matched before. Raises `SettingsNeeded`
+        if the request has only a hash of its settings, and the context's hash differs.
+        """
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_settings(context):
             has_hash = call is None or not call.hash or _has_hash(context, call, read)
@@ -194,6 +200,7 @@ class ContextSettings:
             version = 0 if context is None else context.meta.version
             command = replace(command, may_create=context is None)
             command = await self._prepared(replica, command, request)
+            # `if_version` may only advance past this write, so no other write may come in between.
             if basis is not None and if_version == version:
                 command = replace(command, basis=basis)
             if command.head is None and _changes_nothing(replica, command, request):
@@ -210,10 +217,12 @@ class ContextSettings:
     async def _prepared(
         self, replica: Replica, command: PutConfig, request: PutContext
     ) -> PutConfig:
-        """The command with the token counts and the window that its settings need."""
+        """Complete a settings command with the token counts and the window that the new settings
+        need."""
         state, context = replica.machine, replica.context(command.context_id)
         if context is None:
-            # If another request creates the context first, it has another basis than this one.
+            # The empty basis matches no context, so the command is retried if another request
+            # creates the context first.
             old, basis, config = NO_PREAMBLE, Basis("", ""), first_config(command, state.policies)
         else:
             old, basis = context.preamble, model_basis(context.meta.config)
@@ -240,13 +249,17 @@ class ContextSettings:
         own: Preamble,
         replaces_counts: bool,
     ) -> PutConfig:
-        """The command with another window if the present one does not serve the new `config` and
-        preamble, or else with new counts if they differ. `replaces_counts`: also those that clients
-        have given. While the archive cannot be read, the present window stays."""
+        """Add a rebuilt window to the command if the new settings need one, or else new token
+        counts if those change. If the archive is unreadable, the current window stays.
+
+        `own` is the context's new instructions and tools. With `replaces_counts`, token counts that
+        clients supplied are replaced too.
+        """
         state, meta = replica.machine, replica.machine.live_meta(context).copy()
         old_tools = tools_in_force(replica, meta.config, context.preamble.tools)
         tools = tools_in_force(replica, config, own.tools)
         is_recounted = replaces_counts or _counts_differ(meta.config, config)
+        # A message that loads a deferred tool is charged for that tool's definition.
         is_recounted |= tools != old_tools and (defers(tools) or defers(old_tools))
         reconfigure(meta, config, state.preamble(config, own), is_recounted)
         plan = state.build_plan(config, messages_budget(meta), replica.rules_in_force(self.rules))
@@ -276,7 +289,8 @@ class ContextSettings:
 
 
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """A context that drops its budget needs its model's, which comes only with the model's name."""
+    """Add the context's model to a request that clears its budget, so that the model's default
+    budget can be looked up. Raises `Unprocessable` until an upgrade from 0.2 is finalized."""
     if has_previous_rules(replica):
         raise Unprocessable(
             "follow_policy needs a finalized upgrade. Run `contextstore cluster finalize` first.",
@@ -293,8 +307,8 @@ def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> P
 
 
 def _check_room_for_default(config: Config, preamble: Preamble) -> None:
-    """The caller may have changed nothing, so the usual error about the budget would puzzle
-    them."""
+    """Raise `Unprocessable` if the instructions and tools under a new default policy fill the whole
+    budget. The usual error would puzzle a caller who has changed nothing."""
     if (
         config.follows_default
         and config.policy.ref
@@ -309,7 +323,7 @@ def _check_room_for_default(config: Config, preamble: Preamble) -> None:
 
 
 def settings_needed() -> SettingsNeeded:
-    """The error for a call with a hash that the context does not have."""
+    """Build the error for a request whose `settings_hash` does not match the context's settings."""
     return SettingsNeeded(
         "The context has other settings than settings_hash names; send the request again with"
         " settings."
@@ -317,7 +331,8 @@ def settings_needed() -> SettingsNeeded:
 
 
 def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
-    """Whether the settings in force are those that the hash of a call names, for this read."""
+    """Return whether the request's settings hash matches the context's, and the model of `read`
+    needs no larger budget."""
     meta = context.meta
     if not call.hash or call.hash != meta.settings_hash:
         return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
@@ -325,7 +340,8 @@ def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> 
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
-    """The name of settings in which the model of a read has taken the place of the call's."""
+    """Extend a settings hash with the model of `read`, for when that model overrides the one in the
+    settings."""
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 
 
@@ -336,9 +352,11 @@ def _model_budget(read: ReadWindow | None) -> int:
 
 
 def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
-    """The settings of a call, with the budget that its models need. A read for a larger model gets
-    that model's budget, unless one is set. And a budget that the context has for its own model is
-    no reason to overflow a smaller one."""
+    """Adjust a request's settings to the model that will get the window.
+
+    A read for a larger model gets that model's budget, unless a budget was set explicitly. The
+    context's explicit budget is lowered if the request names a model that cannot take it.
+    """
     own = context and (context.meta.overridden or context.meta.config)
     if request.token_budget is not None:
         return request
@@ -355,7 +373,8 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
 
 
 async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | None = None) -> bool:
-    """Whether a compaction is due, with these new counts. The window is a copy, and gets them."""
+    """Return whether the window needs compaction. Any `recounts` are first applied in place, so
+    pass a copy."""
 
     def check() -> bool:
         if recounts:
@@ -366,7 +385,7 @@ async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | Non
 
 
 def _counts_differ(old: Config, new: Config) -> bool:
-    """Whether the same message costs something else under the two configurations."""
+    """Return whether a message can have different token counts under the two configurations."""
     return cost_factors(old.tokenizer, old.model) != cost_factors(new.tokenizer, new.model)
 
 

@@ -81,7 +81,7 @@ from context_windows.window.extents import held_ranges
 from context_windows.window.ranges import merged
 
 GENERATED_ID_BYTES = 30
-"""Length of `random_id` and `derived_id`."""
+"""The length of the context ids that the node generates, without their tenant's prefix."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -105,13 +105,14 @@ class Writes(Operations):
         return StoredContext(is_created, find_view(replica, context_id, has_preamble=True))
 
     def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
-        """For a write after which other contexts may have to lose their quotes of this one."""
+        """Return a context manager for a write that may delete or hide content. On exit, it waits
+        until other contexts no longer quote that content."""
         return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
 
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
-        """An id for a new context: `prefix`, and a part that sorts by time. With an idempotency
-        key the id is derived from that key and from `owner`, the id of the API key, so a retry gets
-        the same context."""
+        """Generate a context id that starts with `prefix` and sorts by time. With an idempotency
+        `key`, derive it from that key and the API key's id (`owner`) instead, so that a retry gets
+        the same id."""
         if key is None:
             return prefix + random_id(self.now_ms(), self.random_bytes(10))
         return prefix + derived_id(owner, key)
@@ -159,8 +160,8 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def report_usage(self, context_id: str, request: Usage) -> ContextView:
-        """Correct the size of the context's windows by a provider's count. A report that says
-        nothing new writes nothing, and neither does one that is not credible for one window."""
+        """Correct the context's token counts from a provider's usage report. Writes nothing if the
+        report matches what is known, or is implausible for a single model call."""
         replica, context = await find_context(self.shards, context_id)
         used = request.used_tokens
         if used is None:
@@ -177,7 +178,7 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def delete_context(self, context_id: str) -> None:
-        """Tombstone a context. Idempotent."""
+        """Soft-delete (tombstone) a context. Idempotent."""
         replica = self.shards.replica_for(context_id)
 
         async def attempt() -> None:
@@ -207,8 +208,8 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
-        """Pin or unpin a message. A pinned message that is no longer in the window returns to it,
-        together with its unit."""
+        """Pin or unpin a message. Pinning brings it back into the window if necessary, with its
+        matching tool calls and results."""
         return await self.proposer.repeat(context_id, lambda: self._pin(context_id, seq, pinned))
 
     async def _pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
@@ -275,9 +276,9 @@ class Writes(Operations):
     async def clear(
         self, context_id: str, through: MessageName | None, key: str | None = None
     ) -> Rewritten:
-        """Hide the messages up to `through`, by default all, except the system messages at the
-        beginning. Later ones that were cleared are shown again, so 0 undoes it. Raises as
-        `hide`."""
+        """Hide all messages up to `through` (by default the newest) from the model, except the
+        leading system messages. Later messages that were cleared become visible again, so 0 undoes
+        a clear. Raises the same errors as `hide`."""
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:
             meta = context.meta
@@ -314,9 +315,9 @@ class Writes(Operations):
 
 
 async def purge_all(replica: Replica, commands: Sequence[Purge]) -> list[str]:
-    """Propose many purges in one shard. Returns the ids that they have purged: a context may be
-    gone already, or a condition may fail. Raises an `ApiError` if any other context may be left,
-    after all proposals have ended."""
+    """Propose several purges in one shard, and return the ids that were purged. Contexts that are
+    already gone or fail a precondition are skipped. Any other `ApiError` is raised after all
+    proposals have finished."""
 
     async def purge(command: Purge) -> bool:
         try:
@@ -351,6 +352,8 @@ def random_id(now_ms: int, random_bytes: bytes) -> str:
 
 
 def derived_id(owner: str, key: str) -> str:
-    """The id for an API key's id and an idempotency key; the same for every retry."""
+    """Derive a context id from an API key's id and an idempotency key, so that retries get the same
+    id."""
+    # The length prefix keeps different pairs from producing the same string.
     both = f"{len(owner)}:{owner}{key}".encode()
     return f"ctx_{_base32(int.from_bytes(blake2b(both, digest_size=16).digest(), 'big') >> 3, 25)}k"

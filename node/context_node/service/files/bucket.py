@@ -1,4 +1,4 @@
-"""Gives the object storage of files its newest credentials, and checks that it works."""
+"""Monitors the object storage that holds files, and reloads its credentials when they change."""
 
 import asyncio
 import os
@@ -11,7 +11,7 @@ from context_node.jobs.backup.destination import Destination, open_destination
 from context_node.jobs.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
 
 PROBE_S = 20.0
-"""Interval between probes."""
+"""The interval between health checks of the object storage."""
 
 PROBE_TIMEOUT_S = 15.0
 PROBE_PATH = "probe"
@@ -42,8 +42,8 @@ def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
 
 
 class BucketWatch:
-    """Keeps `health` while `run` runs. A probe only lists and reads, so `write_error` returns the
-    present error of the part that writes, if there is one."""
+    """Probes the object storage, and reports the result in `health`. Probes only list and read, so
+    the callback `write_error` supplies any current failure of writes."""
 
     def __init__(
         self,

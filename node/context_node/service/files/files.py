@@ -1,17 +1,16 @@
-"""Stores and reads the contents of files.
+"""Stores and reads the files attached to messages. Stored messages hold only placeholders (stubs).
 
     async with service.files.upload(context_id, {digest: content}):
         await service.appends.append(context_id, request)  # its messages name the files
     async for piece in await service.files.inline_files([(context_id, json)], keys):
         ...  # the JSON, with the contents of files in place of their stubs
 
-A content goes through the shard's log in chunks, slowly enough that other writes do not notice.
-It is read from where it is: memory, the state database, or the object storage that the setting
-`files_url` names. While a response with files is sent, only a few pieces of them are in memory at a
-time, and one slice of base64. Nothing keeps it.
+An upload goes through the shard's log in chunks, throttled so that it does not delay other writes.
+Reads come from memory, the state database, or the object storage at `files_url`. Responses are
+streamed, so only a few pieces of a file are in memory at a time, and none is cached.
 
-A read of a corrupt file raises `Unavailable`; see `is_corrupt_file`. The shard's leader remembers
-the file, and lets the next upload of its content replace the object.
+Reading a corrupt file raises `Unavailable`; see `is_corrupt_file`. The shard's leader remembers the
+file, and lets the next upload of the same content repair it.
 """
 
 import asyncio
@@ -66,24 +65,25 @@ from context_windows.window.items import FileRef
 logger = logging.getLogger("contextstore.files")
 
 UNSTORED_BYTES_MAX = 4 << 20
-"""Size of a shard's changes in memory at which a chunk waits for their flush."""
+"""An upload waits for a flush when its shard has more unflushed bytes than this."""
 
 SENT_BYTES = 4 * CHUNK_BYTES
-"""How much of an upload is on its way at a time."""
+"""How many bytes of an upload are sent to the leader in one call."""
 
 SEND_TRIES = 4
 SEND_RETRY_S = 0.5
-"""How often, and after how long, that is sent while its shard has no leader."""
+"""The delay before resending part of an upload, for example while its shard has no leader."""
 
 
 AHEAD_FILES_MAX = 4
-"""The beginnings of so many files are read together, because object storage responds slowly."""
+"""How many files of a response are prefetched concurrently, to hide the object storage's
+latency."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
-"""Size of the base64 of a range above which a webhook gets references."""
+"""The most base64 to send to a compaction webhook. Above this, it gets references to the files."""
 
 CORRUPT_FILES_MAX = 10_000
-"""Number of corrupt files that a node remembers. Another one takes the place of the oldest."""
+"""The most corrupt files that a node remembers. Beyond this, it forgets the oldest."""
 
 _messages = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
@@ -99,8 +99,8 @@ class Files(Operations):
     """Rate at which the node proposes chunks of files, for all uploads and shards together."""
     random_bytes: Callable[[int], bytes]
     corrupt: dict[tuple[int, bytes], Span] = field(default_factory=dict)
-    """By shard and digest, the corrupt bytes that this node has found as a leader. `FileScrub`
-    removes them after their repair."""
+    """The corrupt byte ranges that this node has found as a leader, keyed by shard and file digest.
+    `FileScrub` removes an entry once the file is repaired."""
     _next_chunk_at_s: float = 0.0
 
     @asynccontextmanager
@@ -110,10 +110,11 @@ class Files(Operations):
         contents: Mapping[bytes, bytes],
         on_progress: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[None]:
-        """Store contents, by their digest, for the messages that the block adds to a context. The
-        context need not exist yet. Contents that no message has taken by the end of the block are
-        removed. The caller has computed the digests, and no content is empty. `on_progress` is
-        called whenever more of them is stored.
+        """Upload files for the messages that are appended inside the `with` block.
+
+        `contents` maps SHA-256 digests to non-empty contents. The context need not exist yet. Files
+        that no message refers to by the end of the block are removed. `on_progress` is called after
+        each stored part.
 
         Raises `Unavailable`, `Overloaded` and `StorageLimitExceeded`; nothing is written then.
         """
@@ -138,14 +139,16 @@ class Files(Operations):
 
     @read(On.SHARD_LEADER)
     async def files_to_send(self, context_id: str, digests: Sequence[bytes]) -> list[bytes]:
-        """Those of the files that the context does not have, or that are known to be corrupt."""
+        """Return the digests that need an upload, because the context lacks the file or it is
+        corrupt."""
         held = {file.digest for file in await self.find_files(context_id, digests)}
         shard = shard_for(context_id, self.shards.count)
         return [one for one in digests if one not in held or (shard, one) in self.corrupt]
 
     @read(On.SHARD_REPLICA)
     async def find_files(self, context_id: str, digests: Sequence[bytes]) -> list[FileRef]:
-        """Those of the files that a message of the context has; none without such a context."""
+        """Look up a context's files by digest, skipping unknown ones. A missing context has no
+        files."""
         try:
             _, context = await find_context(self.shards, context_id, None)
         except ContextNotFound:
@@ -184,7 +187,8 @@ class Files(Operations):
     async def leader_file_piece(
         self, context_id: str, digest: bytes, start: int, size: int
     ) -> bytes:
-        """As `file_piece`, so that the leader learns of corruption that a follower has found."""
+        """Read part of a file on the leader, so that it learns of corruption that a follower has
+        found."""
         return await self._piece(context_id, digest, start, size)
 
     async def _piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
@@ -202,7 +206,8 @@ class Files(Operations):
         raise file_not_found(digest)
 
     async def read_span(self, replica: Replica, span: Span) -> bytes | None:
-        """As `read_content`. A leader also adds a corrupt file to `corrupt`, and logs it once."""
+        """Read a byte range of a file, or return None if the file is gone. If it is corrupt, a
+        leader records and logs that once before raising `Unavailable`."""
         try:
             return await read_content(replica, self.bucket, span)
         except Unavailable as error:
@@ -222,22 +227,26 @@ class Files(Operations):
     async def inline_files(
         self, pieces: Iterable[tuple[str, bytes]], keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """JSON with the files of the stubs that have one of the keys. Each piece has the id of its
-        context. Raises `Unavailable` if the first files cannot be read. For later ones the iterator
-        raises an `ApiError`."""
+        """Stream JSON with its file placeholders replaced by the files' contents.
+
+        `pieces` are pairs of a context id and JSON. Only placeholders with one of the `keys` are
+        replaced. Raises `Unavailable` if the first files cannot be read; for later files, the
+        iterator raises an `ApiError`.
+        """
         groups = _groups(
             each if isinstance(each, bytes) else (context_id, each)
             for context_id, piece in pieces
             for each in split_at_stubs(piece, keys)
         )
+        # Read the first files now, while the response can still get an error status.
         first = next(groups)
         return self._with_contents(first, await self._beginnings(first), groups)
 
     async def inline_in_chunks(
         self, context_id: str, json: bytes, keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """As `inline_files`, but slower and with one chunk in memory at a time. The iterator raises
-        `FileNotFound` and `Unavailable`."""
+        """Stream JSON with its files inlined, holding only one chunk in memory. This is slower than
+        `inline_files`. The iterator raises `FileNotFound` and `Unavailable`."""
         for piece in split_at_stubs(json, keys):
             if isinstance(piece, bytes):
                 yield piece
@@ -252,7 +261,8 @@ class Files(Operations):
             yield speller.end()
 
     async def with_files(self, context_id: str, messages: bytes) -> bytes:
-        """A JSON array of stored messages as a client gets it. Raises as `inline_files`."""
+        """Return a JSON array of stored messages with their files inlined, or as references if they
+        exceed `RANGE_FILE_BYTES_MAX`. Raises an `ApiError` if a file cannot be read."""
         if not may_have_files(messages):
             return messages
         keys = file_keys(map(bytes, _messages(messages)))
@@ -287,7 +297,7 @@ class Files(Operations):
         yield speller.end()
 
     async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
-        """The first piece of each file."""
+        """Read the first `PIECE_BYTES` of each file in the group, concurrently."""
         files = [piece for piece in group if not isinstance(piece, bytes)]
         reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
         try:
@@ -319,8 +329,8 @@ class Files(Operations):
     async def store_chunks(
         self, context_id: str, upload: bytes, digest: bytes, size: int, start: int, data: bytes
     ) -> None:
-        """Add bytes of a content of `size` bytes to an upload; see `StoreChunk`. May be
-        repeated. No chunk waits for the commit of the one before, which is slow between zones."""
+        """Add `data` at offset `start` to the upload of a file of `size` bytes. Idempotent. The
+        chunks are pipelined, because waiting for each commit is slow between zones."""
         replica = self.shards.replica_for(context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
@@ -341,7 +351,7 @@ class Files(Operations):
             accepted(outcome)
 
     async def pace(self, size_bytes: int) -> None:
-        """Wait until this node may send so many more bytes of files through a log."""
+        """Wait until the node's upload rate limit allows another `size_bytes`."""
         now_s = asyncio.get_running_loop().time()
         at_s = max(now_s, self._next_chunk_at_s)
         self._next_chunk_at_s = at_s + size_bytes / self.upload_bytes_per_second
@@ -349,8 +359,8 @@ class Files(Operations):
 
     @read(On.SHARD_REPLICA)
     async def cancel_forks(self, shard: int, source_ids: list[str]) -> None:
-        """End the uploads of the forks of these contexts that are being copied into a shard. They
-        begin again."""
+        """Abort any forks of these contexts that are still being copied into the shard, so that
+        they start over."""
         replica = self.shards.replica(shard)
         await replica.read_barrier()
         for name, load in list(replica.machine.uploads.items()):
@@ -359,7 +369,7 @@ class Files(Operations):
 
     @write(On.SHARD_LEADER)
     async def end_upload(self, context_id: str, upload: bytes) -> None:
-        """See `EndUpload`. May be repeated."""
+        """End an upload, and discard the files that no message refers to. Idempotent."""
         replica = self.shards.replica_for(context_id)
         accepted(await replica.propose(EndUpload(self.now_ms(), upload, context_id)))
 
@@ -372,7 +382,8 @@ def file_not_found(digest: bytes) -> FileNotFound:
 
 
 def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:
-    """The pieces in groups of at most `AHEAD_FILES_MAX` files. There is at least one."""
+    """Split a response's JSON pieces and files into groups with at most `AHEAD_FILES_MAX` files
+    each. Always yields at least one group."""
     group: list[_Piece] = []
     count = 0
     for piece in pieces:

@@ -29,7 +29,8 @@ RECHECK_S = 30.0
 
 @dataclass(eq=False)
 class FileScrub:
-    """Keeps `files.corrupt` up to date. Run both `run` and `run_rechecks`."""
+    """Checks stored files for corruption, and keeps `files.corrupt` up to date. Run both `run` and
+    `run_rechecks`."""
 
     shards: ShardDirectory
     files: Files
@@ -50,7 +51,8 @@ class FileScrub:
                     self._due_s[replica.shard] = loop.time() + interval_s
 
     async def check_shard(self, replica: Replica) -> bool:
-        """Read all objects of a shard. Returns False unless this node leads it to the end."""
+        """Verify all of a shard's files in the object storage. Returns False if interrupted, for
+        example by a change of leader."""
         start = self.random_bytes(32)
         for after, last in ((start, b"\xff" * 32), (b"", start)):
             while replica.leads:

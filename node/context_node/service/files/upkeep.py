@@ -1,11 +1,11 @@
-"""The background work for files: ends abandoned uploads, and keeps the object storage in step.
+"""Background work for files: ends abandoned uploads, and moves files to the object storage.
 
-Contents always arrive through the log. The leader of a shard then copies each to the object
-storage and logs its name, and only then do replicas delete its chunks. So an append never waits
-for the object storage, and a broken upload never reaches it.
+Files always arrive through the Raft log. The shard's leader then copies each to the object storage
+and commits its name, and only then do replicas delete their chunks. So an append never waits for
+the object storage, and a broken upload never reaches it.
 
-An object is named CLUSTER/SHARD/SHA256-TERM-RANDOM. No name is used twice, so a late delete of a
-former leader never hits an object that is needed again.
+An object is named CLUSTER/SHARD/SHA256-TERM-RANDOM. No name is used twice, so a former leader's
+late delete never hits an object that is needed again.
 
 Invariant: an object is deleted only if the log will never need it.
 """
@@ -33,22 +33,23 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.files")
 
 UPLOAD_IDLE_S = 30.0
-"""An upload that has had no chunk for between one and two such intervals is ended."""
+"""The interval between checks for idle uploads. An upload is ended if it made no progress between
+two checks."""
 
 MOVE_INTERVAL_S = 1.0
 FAILURE_PAUSE_S = 10.0
 MOVES_PER_TURN = 16
 SHARDS_AT_ONCE = 3
-"""Each holds one content in memory."""
+"""How many shards move files concurrently. Each holds one whole file in memory."""
 
 SECOND_SEARCH_S = 120.0
 SEARCH_INTERVAL_S = 3_600.0
-"""A leader searches for orphans when its term begins, again after `SECOND_SEARCH_S` for late puts
-of its predecessor, and then at this interval."""
+"""The interval between searches for orphaned objects. A new leader also searches at once, and again
+after `SECOND_SEARCH_S` to catch its predecessor's late uploads."""
 
 
 _NAME: Final = re.compile(r".*/(?P<digest>[0-9a-f]{64})-(?P<term>[0-9]+)-[0-9a-f]+\Z")
-"""What the name of an object says: its content, and the term of the leader that wrote it."""
+"""Parses an object's name into the file's digest and the Raft term of the leader that wrote it."""
 
 
 class IdleUploads:
@@ -66,7 +67,8 @@ class IdleUploads:
             await self.check()
 
     async def check(self) -> None:
-        """End those uploads in shards led here that have not advanced since the last check."""
+        """End the uploads that made no progress since the last check, in the shards that this node
+        leads."""
         before, self._seen = self._seen, {}
         for replica in [one for one in self._shards.all() if one.machine.uploads and one.leads]:
             for name, upload in list(replica.machine.uploads.items()):
@@ -79,18 +81,20 @@ class IdleUploads:
 
 @dataclass(slots=True)
 class _Led:
-    """What the mover knows of a shard that this node leads in `term`."""
+    """The progress of moving files and deleting orphans in a shard that this node leads in
+    `term`."""
 
     term: int
     search_at_s: float = 0.0
     searches: int = 0
     moved_index: int = 0
-    """The database had nothing to move at this entry."""
+    """The log index at which the database last had no files left to move."""
 
 
 @dataclass(eq=False)
 class FileMover:
-    """Moves contents to the object storage, and deletes objects that no file needs."""
+    """Moves files from the state databases to the object storage, and deletes unreferenced
+    objects."""
 
     shards: ShardDirectory
     bucket: Destination
@@ -108,7 +112,8 @@ class FileMover:
             await asyncio.sleep(MOVE_INTERVAL_S if has_worked else FAILURE_PAUSE_S)
 
     async def round(self) -> bool:
-        """Give each shard a turn. Returns False after a failure of the object storage."""
+        """Move and delete a batch of files for each shard. Returns False if the object storage
+        failed."""
         replicas = iter([one for one in self.shards.all() if one.shard != SYSTEM_SHARD])
         errors: list[BackupError] = []
 
@@ -165,7 +170,8 @@ class FileMover:
                 raise BackupDamaged(f"The file {damaged[0].hex()} does not match its hash here.")
 
     async def _move(self, replica: Replica, term: int, digest: bytes, size: int) -> bool:
-        """Returns False if the content is damaged."""
+        """Copy one file to the object storage, and commit its location. Returns False if the
+        content does not match its digest."""
         chunks: list[bytes] = []
         hashed = sha256()
         for start in range(0, size, PIECE_BYTES):
@@ -184,6 +190,7 @@ class FileMover:
             return False
         name = object_name(self._folder(replica), digest, term, self.random_bytes(6))
         await self.bucket.put(name, await asyncio.to_thread(encode_object, digest, chunks))
+        # In a later term, another leader may already have deleted the object as an orphan.
         if replica.leads and replica.group.status().term == term:
             accepted(await replica.propose(MoveFile(self.now_ms(), digest, name)))
         else:
@@ -191,8 +198,9 @@ class FileMover:
         return True
 
     async def _delete_orphans(self, replica: Replica, term: int) -> None:
-        """Delete the objects of this and earlier terms that the shard does not name. A name is
-        proposed only in its own term, so none of them can follow the empty command here."""
+        """Delete the shard's unreferenced objects from this and earlier Raft terms."""
+        # This no-op is a barrier. An object's name is proposed only in its own term, so none of
+        # these names can be committed after it.
         accepted(await replica.propose(EndUpload(self.now_ms(), b"", "")))
         await replica.flusher.stored()
         async for file in self.bucket.files(self._folder(replica)):

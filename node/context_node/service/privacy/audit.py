@@ -1,4 +1,5 @@
-"""Records calls in the system group, and reads the audit events of all groups as one list."""
+"""Records audited API calls in the system Raft group, and merges all groups' events into one
+list."""
 
 import asyncio
 import logging
@@ -26,7 +27,7 @@ STORE_TIMEOUT_S = 2.0
 
 
 class AuditPosition(NamedTuple):
-    """Orders the events of all groups."""
+    """The sort key of an audit event across all shards, also used as a pagination cursor."""
 
     at_ms: int
     shard: int
@@ -45,8 +46,8 @@ class Audit(Operations):
     """The operations of the audit trail."""
 
     async def record_call(self, event: AuditEvent) -> None:
-        """Log a call, and store it if the system group takes it in time. It never fails:
-        administrators must be able to repair a cluster without quorum."""
+        """Log an audited API call, and try to store it in the audit trail. This never fails,
+        because administrators must be able to repair a cluster that has lost its quorum."""
         log_event(event)
         try:
             async with asyncio.timeout(STORE_TIMEOUT_S):
@@ -60,17 +61,20 @@ class Audit(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def note_call(self, event: AuditEvent) -> None:
-        """Store the event of a call."""
+        """Store an audit event in the system Raft group."""
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(NoteCall(self.now_ms(), event)))
 
     async def audit(
         self, wanted: AuditFilter, before: AuditPosition | None, limit: int
     ) -> AuditPage:
-        """The newest `limit` of the selected events before a position."""
+        """Return the newest `limit` matching audit events of all shards that precede the cursor
+        `before`."""
         at_ms, last_shard, number = before or (NUMBER_MAX, 0, 0)
         found: list[tuple[AuditPosition, AuditEvent]] = []
         for shard in (*range(self.shards.count), SYSTEM_SHARD):
+            # Events of the same millisecond are ordered by shard. So at the cursor's time, lower
+            # shards have all their events left, and higher shards none.
             below = NUMBER_MAX if shard < last_shard else -NUMBER_MAX
             below = number if shard == last_shard else below
             events = await self.shard_audit(shard, wanted, (at_ms, below), limit + 1)
@@ -84,7 +88,8 @@ class Audit(Operations):
     async def shard_audit(
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
-        """`newest_first` of a group's own events, and then of its restored ones."""
+        """Return one shard's matching audit events: first its own, then those restored from a
+        backup, each newest first."""
         replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:
             await replica.flusher.stored()

@@ -34,41 +34,43 @@ from context_node.storage.databases.rows import ContextRow
 from context_node.storage.errors import StorageError
 
 ROUND_S = 2.0
-"""Pause after a round over all shards that has left nothing to do."""
+"""The pause between checks for expired data when there is no backlog."""
 
 STEP_PAUSE_S = 0.01
-"""Pause after a step that has left more, so that clients come first."""
+"""The pause between batches of deletions, which gives client requests priority."""
 
 CONTEXTS_PER_STEP = 100
 KEYS_PER_STEP = 2_000
 
 KEY_SCANS_PER_TTL = 24
-"""How often the keys of a shard are read in the time for which a key is remembered."""
+"""How many times a shard is scanned for expired idempotency keys during one key's lifetime."""
 
 FIRST_KEY_SCAN_S = 60.0
-"""Maximum time from the start of a leadership to its first scan."""
+"""The longest that a new leader waits before it first scans for expired idempotency keys."""
 
 _RETENTION = Actor(cause="retention")
 
 
 @dataclass(slots=True)
 class _Progress:
-    """How far a leader is in one shard."""
+    """A leader's progress in scanning one shard for expired contexts and idempotency keys."""
 
     term: int
     key_scan_at_s: float
-    """Loop time of the next scan of the keys."""
+    """When the next scan for expired idempotency keys is due, on the event loop's clock."""
     key_ordinal: int = 0
-    """Where that scan continues."""
+    """The internal number of the context at which the scan of idempotency keys continues."""
     settings: object = None
-    """The retentions, the hold and the clock's last reset for which `cursors` are valid."""
+    """The retention settings under which `cursors` were recorded. When they change, the scans start
+    over."""
     cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
-    """By duration: the last context that was read."""
+    """For each retention period in milliseconds, the last context that was checked."""
 
 
 @dataclass(eq=False)
 class Expiry:
-    """`default` is the retention of the cluster; empty without one."""
+    """The background task that deletes expired contexts and idempotency keys. `default` is the
+    cluster's retention period, or empty if it has none."""
 
     shards: ShardDirectory
     rules: Rules
@@ -82,13 +84,14 @@ class Expiry:
         self._progress: dict[int, _Progress] = {}
 
     async def run(self) -> None:
-        """Run rounds until cancelled."""
+        """Keep deleting expired data until cancelled."""
         while True:
             if not await self.round():
                 await asyncio.sleep(ROUND_S)
 
     async def round(self) -> bool:
-        """Take one step in each shard. Returns whether more is to be done."""
+        """Delete one batch of expired data in each shard that this node leads. Returns whether more
+        is left."""
         has_more = False
         for shard in range(self.shards.count):
             replica = self.shards.held(shard)
@@ -120,7 +123,8 @@ class Expiry:
         if not is_used:
             return False
         state, now_ms = machine.retention, self._passed_ms()
-        # The cursors pass contexts in their day of grace, so they start again when one has ended.
+        # The scans skip contexts during the grace period after a change of retention, so they start
+        # over when such a period ends.
         named = [
             (at_ms, at_ms + HOLD_MS <= now_ms, record.generation)
             for record in records
@@ -149,15 +153,16 @@ class Expiry:
         return min(self.clock.now_ms(), self.clock.passed_ms())
 
     async def _watch(self, replica: Replica, is_used: bool) -> None:
-        """Log this node's time and the cluster's retention, if that is due."""
+        """Write this node's time and the cluster's retention to the Raft log, at intervals and on a
+        change."""
         state, now_ms = replica.machine.retention, self.clock.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS
         if is_due or state.default != self.default:
             accepted(await replica.propose(WatchRetention(now_ms, self.default, is_used)))
 
     async def _purge(self, replica: Replica, rows: Sequence[ContextRow], now_ms: int) -> int:
-        """Purge those of the contexts that have expired. Returns the number of candidates. Raises
-        an `ApiError` if one may be left."""
+        """Purge the expired contexts among `rows`, and return how many purges were proposed. Raises
+        an `ApiError` if any may have failed."""
         commands = []
         for row in rows:
             meta = read_meta(row.record)

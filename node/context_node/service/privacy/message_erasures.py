@@ -1,5 +1,4 @@
-"""Erases one message of a context with those that were made from it, and finds the forks that keep
-a copy of it."""
+"""Erases a message and the messages derived from it, and finds the forks that still have a copy."""
 
 import asyncio
 from collections.abc import Sequence
@@ -54,14 +53,15 @@ FORKS_MAX, FORKS_WAIT_S = 100, 2.0
 """Maximum number of forks that an erasure lists, and maximum wait for the shards that have them."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
-"""Number of past windows from which their erasure takes commands of its own."""
+"""From this many stored past windows on, a message is erased from them in separate commands."""
 
 READ_BYTES = 1 << 20
-"""Size of the messages that are read at once, to find their sources."""
+"""How many bytes of messages are read at a time when searching for derived messages."""
 
 
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
-    """The version of the window after an erasure, and the other messages that it has erased."""
+    """The result of erasing a message: the new version, and the seqs of derived messages erased
+    with it."""
 
     version: int
     derived: list[int]
@@ -76,13 +76,16 @@ class MessageErasures(Operations):
     withdrawals: Withdrawals
     loader: WindowLoader
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """An erasure holds a whole window in memory, so a node makes one at a time."""
+    """Allows one erasure at a time on this node, because each holds a whole window in memory."""
 
     @write(On.SHARD_LEADER)
     async def erase_message(self, context_id: str, seq: int, actor: Actor = NO_ACTOR) -> Erasing:
-        """Make a message a tombstone. When this returns, no read of this context has its text; its
-        bytes leave the files and the archive soon after. A repeat changes nothing, or completes a
-        call that failed. Raises `ContextNotFound` and `MessageNotFound`."""
+        """Erase a message's content, leaving a tombstone. Once this returns, no read of this
+        context shows the text; it leaves the disks and the archive soon after.
+
+        Idempotent, and a retry completes a failed call. Raises `ContextNotFound` and
+        `MessageNotFound`.
+        """
         replica, context = await find_context(self.shards, context_id)
         incarnation = context.meta.incarnation
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
@@ -110,8 +113,9 @@ class MessageErasures(Operations):
         return sorted(found)
 
     async def check_derived(self, context_id: str, first_seq: int) -> None:
-        """On the leader, after an append: erase what it has brought of a message that was erased
-        since it was read. If that message's shard is down, it cannot erase anything either."""
+        """Erase any newly appended messages, from `first_seq` on, whose source was erased after the
+        app had read it. Runs on the leader. Errors are ignored: a source's shard that is down
+        cannot erase anything either."""
         with suppress(ApiError, TimeoutError):
             derived = await self._derived(context_id, first_seq)
             named = {at for _, sources in derived for at in sources}
@@ -125,7 +129,7 @@ class MessageErasures(Operations):
 
     @read(On.SHARD_REPLICA)
     async def erased_in(self, context_id: str) -> list[int]:
-        """The erased messages of a context, or 0 if it is gone."""
+        """Return the seqs of a context's erased messages, or `[0]` if the whole context is gone."""
         try:
             _, context = await find_context(self.shards, context_id)
         except ContextNotFound:
@@ -133,7 +137,8 @@ class MessageErasures(Operations):
         return erased_seqs(context.meta.history.erasures)
 
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
-        """Its messages from this one on that name sources, with these."""
+        """Return the seq and the sources of each message from `first_seq` on that was derived from
+        other messages."""
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):
             ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
@@ -149,8 +154,9 @@ class MessageErasures(Operations):
         return found
 
     async def find_forks(self, context_id: str, seq: int, prefix: str) -> tuple[list[str], bool]:
-        """After an erasure: the ids with this prefix of the forks that may have the message, and
-        whether these are all. Forks that are still being copied begin again, without it."""
+        """List the forks under `prefix` that may still have a copy of an erased message, and return
+        whether the list is complete. Forks that are still being copied start over, without the
+        message."""
         request = ListContexts(prefix, "any", {FORKED_FROM: context_id}, limit=FORKS_MAX)
         try:
             async with asyncio.timeout(FORKS_WAIT_S):
@@ -164,7 +170,7 @@ class MessageErasures(Operations):
     async def erase_restored(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> None:
-        """Repeat an erasure for a restore, unless the context or the message is gone."""
+        """Erase a message again after a restore has brought it back, unless it is already gone."""
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         with suppress(ContextNotFound):
             await self.proposer.repeat(context_id, attempt)
@@ -182,7 +188,8 @@ class MessageErasures(Operations):
             return Rewritten(context.meta.version)
         if first_version := await _erase_past_windows(replica, context, command):
             context = require_context(replica, context_id)
-        # Messages that are trimmed from now on would not return.
+        # The command must be prepared again if more messages move to the archive, because it would
+        # lack their copies.
         basis = replace(
             model_basis(context.meta.config), trimmed_seq=context.meta.archive.trimmed_seq
         )
@@ -196,8 +203,8 @@ class MessageErasures(Operations):
     async def _archived_copies(
         self, replica: Replica, context: Context, scope: ErasureScope
     ) -> tuple[StoredMessage, ...]:
-        """The trimmed messages that may return to the window. An erasure never fails because of the
-        archive."""
+        """Read the archived messages that may return to the window when an erasure removes their
+        summary. An unavailable archive is ignored, so that it cannot block an erasure."""
         meta = context.meta
         if not meta.archive.trimmed_seq or (on_branch := scope.on(meta.branch)) is None:
             return ()
@@ -214,8 +221,8 @@ class MessageErasures(Operations):
     async def _recounts(
         self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """`EraseMessage.recounts`. The state machine reads most returning messages itself, so the
-        leader makes the new window beforehand to count it."""
+        """Recount, for the current model, the old messages that an erasure will bring back into the
+        window. The leader finds them by trying the erasure on a copy of the context."""
         if not context.meta.history.recounted_seq:
             return ()
         find = partial(_uncounted, context.id, seq, archived, replica.rules_in_force(self.rules))
@@ -227,7 +234,8 @@ class MessageErasures(Operations):
 def _uncounted(
     context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
-    """The items that an erasure would return to the window with the counts of another model."""
+    """Return the items that an erasure would bring back into the window with outdated token
+    counts."""
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
     if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
@@ -239,11 +247,12 @@ def _uncounted(
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
-    """Erase a message in the past windows of a context that has too many for one command. Returns
-    `EraseMessage.first_version`.
+    """Erase a message from a context's past windows in batches, if they are too many for one
+    command. Returns the version from which the final command must continue, or 0.
 
-    The newest come first, because they name the summaries of earlier ones. Two steps have one
-    window in common: the record of a restore has the branch of the next."""
+    The newest go first, because they refer to summaries in earlier ones. Batches overlap by one
+    window, because a restore's record takes its branch from the next record.
+    """
     newest = last = context.meta.version
     while last >= LONG_VERSIONS or last < newest:
         rows = AppliedRows(replica.store, replica.machine.changes).rewrites(
@@ -259,6 +268,6 @@ async def _erase_past_windows(replica: Replica, context: Context, command: Erase
 
 
 def _was_forked_before(fork: ContextView, seq: int) -> bool:
-    """If so, the fork has a message of its own with this seq, or none."""
+    """Return whether a fork split off before message `seq`, and so has no copy of it."""
     forked_at_seq = fork.metadata.get(FORKED_AT_SEQ)
     return isinstance(forked_at_seq, int) and forked_at_seq < seq

@@ -1,7 +1,8 @@
-"""Finds and erases all contexts of a user: those that match a selector.
+"""Finds and erases all of a user's contexts, selected by id prefix and metadata.
 
-The matches come a page at a time, shard after shard. A profile's id says nothing about its user, so
-a selection also has the profile of each scope whose chats all match, on the page of the first one.
+Matches are paged, shard by shard. The id of a user's profile (their remembered facts) does not
+identify the user. So a profile is also selected if all chats that share it match, and appears on
+the page of the first such chat.
 """
 
 import asyncio
@@ -32,11 +33,11 @@ PAGE_CONTEXTS = 1_000
 """Maximum number of matches in a page."""
 
 SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
-"""Number of scopes whose profiles are looked up together, and of records that are read together."""
+"""The batch sizes for looking up user profiles, and for reading context records."""
 
 PURGES_AT_ONCE = 100
-"""Maximum number of purges that a node has proposed for erasures and not yet stored. All of them
-may be applied in one turn of the event loop, and flushed in another."""
+"""The most purges that a node has in flight while erasing a user. Applying or flushing them all may
+happen without a break for other requests."""
 
 
 class Selector(msgspec.Struct, frozen=True):
@@ -45,10 +46,10 @@ class Selector(msgspec.Struct, frozen=True):
     prefix: str
     metadata: Mapping[str, str]
     profile_id: str = ""
-    """The profile of the user whom they name, if its id lacks the prefix."""
+    """The id of the user's profile, which is selected even though it lacks `prefix`."""
 
     def filter(self) -> ListFilter:
-        """A list that has at least the matches."""
+        """Return a list filter that finds all matching contexts, and possibly others."""
         return ListFilter(ListContexts(self.prefix, "any", self.metadata))
 
     def matches(self, context_id: str, metadata: bytes) -> bool:
@@ -56,7 +57,7 @@ class Selector(msgspec.Struct, frozen=True):
         return has_id and self.has_values(metadata)
 
     def has_values(self, metadata: bytes) -> bool:
-        """Whether this JSON object has all values."""
+        """Return whether a context's metadata, given as JSON, has all of the selector's values."""
         present = msgspec.json.decode(metadata) if self.metadata else {}
         return all(
             present.get(name) is not None and _is_spelled(present[name], text)
@@ -65,7 +66,7 @@ class Selector(msgspec.Struct, frozen=True):
 
 
 class Selected(msgspec.Struct, frozen=True, array_like=True):
-    """A context of a selection."""
+    """A context that a selector has matched, and its number of messages."""
 
     id: str
     incarnation: int
@@ -73,12 +74,12 @@ class Selected(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PageStart(NamedTuple):
-    """A page begins in this shard, after this id."""
+    """A pagination cursor: the shard in which the page begins, and the id after which it does."""
 
     shard: int = 0
     after: str = ""
     has_kept_profiles: bool = False
-    """Whether an earlier page had any."""
+    """Whether an earlier page left out a user profile because unselected chats share it."""
 
 
 FIRST_PAGE = PageStart()
@@ -86,25 +87,26 @@ FIRST_PAGE = PageStart()
 
 @dataclass(slots=True)
 class Selection:
-    """Some contexts of a selector. `next` starts the next page; None after the last."""
+    """One page of the contexts that match a selector. `next` is None on the last page."""
 
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
-    """The profiles that its chats share with chats outside the selection. Only for a selector
-    without metadata, because a prefix does not tell whether such a profile is the user's own."""
+    """The ids of the user profiles that were left out because unselected chats share them. Set only
+    when selecting by prefix alone, which does not show whose profile it is."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Selections(Operations):
-    """The operations on all contexts of a selector. They fail while any shard is unavailable."""
+    """The operations that list or erase all of a user's contexts. They fail while any shard is
+    unavailable."""
 
     writes: Writes
     tenants: Tenants
     _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
-        """A page of matches, with their profiles."""
+        """Return one page of matching contexts, including the user profiles that only they use."""
         page = await self._matches(selector, start)
         profiles, kept = await self._profiles(selector, page.contexts)
         page.contexts += profiles
@@ -130,7 +132,7 @@ class Selections(Operations):
         return page
 
     async def selected(self, selector: Selector) -> AsyncIterator[Selected]:
-        """The contexts of all pages."""
+        """Yield every matching context, fetching pages as needed."""
         start: PageStart | None = FIRST_PAGE
         while start is not None:
             page = await self.select(selector, start)
@@ -139,8 +141,8 @@ class Selections(Operations):
             start = page.next
 
     async def erase(self, selector: Selector, start: PageStart, actor: Actor) -> Selection:
-        """Purge a page, and return what was purged. Raises `OutcomeUnknown` if it fails after it
-        has begun to purge."""
+        """Purge one page of matching contexts, and return them. Raises `OutcomeUnknown` if it fails
+        partway."""
         page = await self.select(selector, start)
         profiles = [one for one in page.contexts if is_profile(one.id)]
         chats = [one for one in page.contexts if not is_profile(one.id)]
@@ -157,7 +159,8 @@ class Selections(Operations):
     async def matches_in_shard(
         self, shard: int, selector: Selector, after: str, limit: int
     ) -> tuple[list[Selected], str | None]:
-        """The matches after an id. If more follow, also the id after which they do."""
+        """Return up to `limit` of a shard's matching contexts after the id `after`, and the cursor
+        for the next call, or None at the end."""
         replica, found = await self._stored_replica(shard), []
         positions = await find_positions(replica, selector.filter(), (0, after), limit + 1)
         ids = [context_id for _, context_id in positions[:limit]]
@@ -170,13 +173,14 @@ class Selections(Operations):
     async def _profiles(
         self, selector: Selector, chats: Sequence[Selected]
     ) -> tuple[list[Selected], list[str]]:
-        """The further profiles that go with these chats, and the ids of those that stay because
-        other chats have them too."""
+        """Find the user profiles of these chats. Returns the profiles to select with them, and the
+        ids of those that stay because unselected chats share them."""
         profiles: dict[RecallScope, Selected] = {}
         for shard, ids in self._by_shard(one.id for one in chats).items():
             profiles.update(await self.profiles_of_chats(shard, selector, ids))
         first_ids = await self._first_chats(selector, [*profiles], is_selected=True)
         on_page = {one.id for one in chats}
+        # Handle a profile only on the page of its first chat, so that it appears once.
         scopes = [scope for scope, first_id in first_ids.items() if first_id in on_page]
         shared = await self._first_chats(selector, scopes, is_selected=False)
         own = [profiles[scope] for scope in scopes if scope not in shared]
@@ -186,8 +190,9 @@ class Selections(Operations):
     async def profiles_of_chats(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[tuple[RecallScope, Selected]]:
-        """The profiles that the metadata of these contexts names, and that do not match themselves.
-        Any field may be a scope, because an app can keep a profile without recall."""
+        """Return the user profiles that these chats' metadata points to, except those that the
+        selector matches directly. Every field is tried, because an app can keep a profile without
+        configuring recall."""
         replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
         scopes: dict[str, RecallScope] = {}
         for number, context_id in enumerate(context_ids, 1):
@@ -207,7 +212,7 @@ class Selections(Operations):
     async def unselected_in_shard(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[Selected]:
-        """Those of the contexts that exist, and do not match."""
+        """Return the contexts among `context_ids` that exist but do not match the selector."""
         replica, found = await self._stored_replica(shard), []
         for start in range(0, len(context_ids), RECORDS_AT_ONCE):
             await pause(replica)
@@ -220,8 +225,9 @@ class Selections(Operations):
     async def _first_chats(
         self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
     ) -> dict[RecallScope, str]:
-        """By scope, the id of its first chat that matches, or else of its first active chat that
-        does not. A scope without such a chat is left out."""
+        """For each scope, such as one user, return the id of its first chat that matches the
+        selector. If `is_selected` is false, find its first active chat that does not match. Scopes
+        without such a chat are left out."""
         found: dict[RecallScope, str] = {}
         for shard in range(self.shards.count):
             if left := [scope for scope in scopes if scope not in found]:
@@ -232,7 +238,8 @@ class Selections(Operations):
     async def first_chats_in_shard(
         self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
     ) -> list[tuple[RecallScope, str]]:
-        """`_first_chats` for one shard."""
+        """For each scope, such as one user, find its first chat in this shard that matches the
+        selector, or that does not if `is_selected` is false."""
         replica, found = await self._stored_replica(shard), []
         for scope in scopes:
             async with aclosing(chats_in_scope(replica, scope, self.tenants)) as chats:
@@ -253,7 +260,8 @@ class Selections(Operations):
     async def purge_in_shard(
         self, shard: int, contexts: list[tuple[str, int]], actor: Actor
     ) -> list[str]:
-        """Purge contexts, given as (id, incarnation). Returns the ids of those that existed."""
+        """Purge contexts of one shard, and return the ids of those that existed. Each id comes with
+        its incarnation number, so that a newer context with the same id is spared."""
         replica = self.shards.replica(shard)
         async with self.writes.withdrawals.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
@@ -291,6 +299,7 @@ class Selections(Operations):
 
 
 def _is_spelled(value: object, text: str) -> bool:
-    """Stricter than a list, which reads the id "0e12" as the number 0. That is another user."""
+    """Return whether a metadata value is written exactly as `text`. A list filter is looser: it
+    reads the id "0e12" as the number 0, which would be another user."""
     is_number = type(value) in (int, float)
     return scalar_text(value) == (text.removesuffix(".0") if is_number else text)

@@ -1,10 +1,10 @@
-"""Keeps the messages that may have a forgotten or replaced fact from the user's other chats (H8).
+"""Stops a user's other chats from recalling messages that may contain a forgotten fact (H8).
 
     await withholdings.withhold(scope, [Source("chat-1", 12)])
 
-From then on, other chats get nothing of `chat-1` up to the end of the turn of message 12, and they
-lose the quotes that they have. The same holds for copies of these messages in forks. The chat's own
-window and history stay as they are.
+After this call, other chats cannot recall anything in `chat-1` up to the end of the turn of message
+12, and lose their existing quotes of it. Copies of these messages in forks are withheld too. The
+chat's own window and history do not change.
 """
 
 from collections import defaultdict
@@ -40,13 +40,13 @@ from context_node.state.shard.sharing import RecallScope, continues_withheld_tur
 from context_node.state.window.stored_items import info_decoder
 
 Origins = dict[str, Source | None]
-"""By the id of a context, the message at which it was forked; None if it is no fork."""
+"""Maps a context id to the message at which it was forked, or to None if it is not a fork."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Withholdings(Operations):
-    """The operations that set `Sharing.withheld_seq`. They are safe to repeat, and also work during
-    a restore."""
+    """The operations that stop other chats from recalling a chat's earlier messages. They are
+    idempotent, and also work during a restore."""
 
     withdrawals: Withdrawals
     files: Files
@@ -54,30 +54,33 @@ class Withholdings(Operations):
     tenants: Tenants
 
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
-        """Withhold these messages, all before them and the rest of their turns, also in the related
-        forks within the scope. It fails while any shard is unavailable."""
+        """Stop other chats from recalling each source message, everything before it and the rest of
+        its turn, including copies in the scope's forks. Fails while any shard is unavailable."""
         own = [at for at in sources if self.tenants.of(at.context_id) == scope.tenant]
         due = {at.context_id: at.seq for at in latest_sources(own)}
         done: dict[str, int] = {}
         shards = range(self.shards.count)
         while due:
             await self.withhold_turns(due)
-            # Later forks inherit what is withheld, and earlier ones are in the lists.
+            # Forks made from now on inherit the restriction, and finished ones are listed below.
+            # Those in progress must start over.
             await gather_all(self.files.cancel_forks(shard, [*due]) for shard in shards)
             listed = await gather_all(self.origins_in_shard(shard, scope) for shard in shards)
             done |= due
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
     async def withhold_turns(self, seqs: Mapping[str, int]) -> None:
-        """Withhold the turns up to these seqs, by the id of their context, but not in forks."""
+        """Stop other chats from recalling each context in `seqs`, up to the end of the given
+        message's turn. Forks are not affected."""
         by_shard: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for context_id, seq in seqs.items():
             by_shard[shard_for(context_id, self.shards.count)][context_id] = seq
         await gather_all(self.withhold_in_shard(*each) for each in by_shard.items())
 
     async def withhold_restored(self, replica: Replica, context_id: str, seq: int) -> None:
-        """Call it before a restore erases a message again. If that is an entry of a profile, it may
-        have been forgotten after the backup, so its sources are withheld."""
+        """If a restored message is a fact in a user's profile, stop other chats from recalling its
+        sources. Call this before a restore erases the message again, because the fact may have been
+        forgotten after the backup."""
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
             for _, body in await self.histories.read(replica, context, [(seq, seq)], bytes_max=1):
@@ -85,7 +88,8 @@ class Withholdings(Operations):
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:
-        """`withhold_turns` for one shard."""
+        """Stop other chats from recalling this shard's contexts in `seqs`, up to the end of the
+        given message's turn."""
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
         if replica.level() < SINCE[WithholdMessages]:
             raise Unprocessable(
@@ -102,7 +106,8 @@ class Withholdings(Operations):
                         accepted(await replica.propose(command))
 
     async def _command(self, replica: Replica, context: Context, seq: int) -> WithholdMessages:
-        """Find the end of a message's turn. A regenerated answer may be anywhere after it."""
+        """Build the command that blocks recall up to the end of message `seq`'s turn. Scans all
+        later messages, because a regenerated answer can be anywhere among them."""
         last_seq, tree = context.meta.last_seq, context.meta.tree
         through_seq = min(seq, last_seq + 1)
         try:
@@ -119,7 +124,7 @@ class Withholdings(Operations):
 
     @read(On.SHARD_REPLICA)
     async def origins_in_shard(self, shard: int, scope: RecallScope) -> Origins:
-        """The origins of the scope's chats."""
+        """Return where each of the scope's chats in this shard was forked from, if anywhere."""
         chats = chats_in_scope(await stored_replica(self.shards, shard), scope, self.tenants)
         return {context_id: _origin(meta.metadata) async for context_id, meta in chats}
 
@@ -133,8 +138,8 @@ def _origin(metadata: bytes) -> Source | None:
 
 
 def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
-    """The further contexts of `origins` that have copies of withheld messages, each with the last
-    copy. A fork and its source have the same messages up to the fork's origin."""
+    """Follow fork relations in both directions to find other contexts with copies of the `withheld`
+    messages. Returns the seq of the last copy in each."""
     related: defaultdict[str, list[Source]] = defaultdict(list)
     for fork_id, origin in origins.items():
         if origin is not None:

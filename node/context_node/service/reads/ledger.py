@@ -1,6 +1,7 @@
-"""Adds calls of models to the ledger of usage, and sums it over all shards.
+"""Records the token usage of model calls, and sums it over all shards.
 
-A sum reads a few rows for each day, key and model. So its cost does not depend on the contexts.
+A sum reads a few rows for each day, API key and model, so its cost does not grow with the number of
+contexts.
 """
 
 from dataclasses import dataclass
@@ -16,26 +17,29 @@ from context_node.storage.databases.ledger import sums_by
 
 Column = Literal["day", "model", "key_id", "purpose"]
 Sums = dict[int | str, list[int]]
-"""By the value of a column: the calls, the `TokenUsage.counts`, and the tokens left out."""
+"""Usage totals, grouped by a value such as the day or the model. Each list holds the number of
+calls, the `TokenUsage.counts`, and the tokens left out of windows."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Ledger(Operations):
-    """The operations of the ledger."""
+    """The operations that record and sum the token usage of model calls."""
 
     async def charge(self, charge: Charge, key: str | None) -> None:
-        """Add a call. A repeat with its idempotency `key` adds nothing."""
+        """Record the usage of one model call. A retry with the same idempotency `key` adds
+        nothing."""
         key = key and f"{charge.payer.key_id} {key}"
+        # The key chooses the shard, so that a retry reaches the shard that remembers it.
         await self.note_usage(shard_for(key or charge.payer.key_id, self.shards.count), charge, key)
 
     @write(On.SHARD_LEADER)
     async def note_usage(self, shard: int, charge: Charge, key: str | None) -> None:
-        """`charge` in one shard."""
+        """Record the usage of one model call in the given shard."""
         accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
 
     async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
-        """The last days in UTC, counted from 1970, and the usage of the tenants under a prefix in
-        that time. It has all acknowledged writes."""
+        """Sum the usage of the tenants under `prefix` for the last `days` days, including all
+        acknowledged writes. Returns those days, numbered from 1970 in UTC, and the sums."""
         today = self.now_ms() // DAY_MS
         wanted = range(today + 1 - days, today + 1)
         found: dict[Column, Sums] = {column: {} for column in get_args(Column)}
@@ -50,7 +54,7 @@ class Ledger(Operations):
     async def shard_usage(
         self, shard: int, first_day: int, prefix: str
     ) -> dict[Column, list[tuple[int | str, list[int]]]]:
-        """The sums of one shard."""
+        """Sum one shard's usage since `first_day`, grouped by day, model, API key and purpose."""
         replica = await self.shards.current(shard)
         if replica.machine.changes.charges:
             await replica.flusher.stored()

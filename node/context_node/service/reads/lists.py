@@ -1,9 +1,9 @@
 """Lists contexts over all shards, and sums the contexts, messages and bytes under id prefixes.
 
-A page takes two steps. Each shard gives the positions of its first contexts, from its index. Then
-only those of the page are read. So a page costs the same if every shard could fill it.
+A page is built in two steps. Each shard returns the sort keys (positions) of its first matches from
+an index. These are merged, and only the contexts that end up on the page are read.
 
-A cursor is opaque. It contains the last position of its page and a hash of the query.
+A cursor is opaque. It contains the last sort key of its page and a hash of the query.
 """
 
 import asyncio
@@ -33,20 +33,23 @@ from context_node.storage.errors import StorageError
 CURSOR_CHARS_MAX = 1024
 
 PAGE_BYTES_MAX, WHOLE_PAGE = 2 << 20, 200
-"""A page whose metadata and policies exceed this size ends at the next multiple of this count."""
+"""A page ends early, at a multiple of `WHOLE_PAGE` contexts, once its metadata and policies exceed
+`PAGE_BYTES_MAX`."""
 
 VIEWS_PER_STEP = 8
-"""Few, because a request holds those of its first step before it reserves memory."""
+"""How many contexts are read from a shard in one call. It is small because the first batch is read
+before any memory is reserved."""
 
 NODE_TIMEOUT_S = 0.5
-"""Maximum wait for another node. Writes with a storage limit wait as long."""
+"""How long to wait for another node's storage totals. A write under a storage limit may be delayed
+this long."""
 
 ShardTotals = dict[int, tuple[int, list[Totals]]]
 """By shard: the applied index of a replica, and its totals for each prefix."""
 
 
 class ShardList(msgspec.Struct, frozen=True, array_like=True):
-    """What each shard needs for a page."""
+    """A list request with its decoded cursor, as it is sent to each shard."""
 
     request: ListContexts
     after: Position | None
@@ -57,7 +60,8 @@ class Lists(Operations):
     """The operations that list contexts, or sum their sizes."""
 
     _known_totals: dict[str, dict[int, tuple[int, Totals]]] = field(default_factory=dict)
-    """By prefix and shard: the highest applied index that this node has seen, with its totals."""
+    """The latest known storage totals for each prefix and shard, with the log index they were read
+    at."""
 
     async def list_contexts(self, request: ListContexts) -> ContextPage:
         """One page of the contexts of all shards, with all acknowledged writes (H5). Raises
@@ -81,7 +85,9 @@ class Lists(Operations):
                 await next_slice()
                 views += (new := await self.list_views(shard, indexes[shard], asked, ids))
                 size += len(msgspec.json.encode([(one.metadata, one.policy) for one in new]))
+                # Extrapolate the size of the whole page from the contexts read so far.
                 await reserve_memory(size * len(page) // max(1, len(views)))
+        # Sorting is stable, so the id breaks ties in the orders below.
         views.sort(key=lambda view: view.id)
         if request.order == "-updated_at":
             views.sort(key=lambda view: view.updated_at, reverse=True)
@@ -91,7 +97,8 @@ class Lists(Operations):
         return ContextPage(views, _encode_cursor(request, page[-1][0]) if has_more else None)
 
     async def read_indexes(self) -> list[int]:
-        """`read_index` of each shard. In a cluster each takes a round trip, so they overlap."""
+        """Return, for each shard, a log index that includes all acknowledged writes. In a cluster,
+        the shards are asked concurrently."""
         shards = range(self.shards.count)
         if self.router is None:
             return [await self.read_index(shard) for shard in shards]
@@ -107,8 +114,9 @@ class Lists(Operations):
     async def list_positions(
         self, shard: int, index: int, asked: ShardList, before: Position | None
     ) -> list[Position]:
-        """The first positions of one shard at `index` or later: one more than a page has. Later
-        ones than `before` are left out, because other shards have enough earlier ones."""
+        """Return the sort keys of a shard's first matches, one more than a page holds, once it has
+        applied log `index`. Keys from `before` on are skipped, because other shards already fill
+        the page."""
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request)
         return await find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
@@ -117,7 +125,8 @@ class Lists(Operations):
     async def list_views(
         self, shard: int, index: int, asked: ShardList, ids: list[str]
     ) -> list[ContextView]:
-        """Those of these contexts that still belong to the list."""
+        """Describe the contexts with these ids, skipping any that no longer match the list's
+        filter."""
         replica = await self.replica_at(shard, index)
         wanted, changes = ListFilter(asked.request), replica.machine.changes
         views = []
@@ -137,10 +146,12 @@ class Lists(Operations):
         return replica
 
     async def totals(self, prefixes: list[str]) -> list[Totals]:
-        """The totals for each prefix, with all acknowledged writes.
+        """Sum the contexts, messages and bytes under each id prefix, including all acknowledged
+        writes.
 
-        A shard whose leader does not respond counts as in this node's replica, or else as it last
-        did, so that its failure does not stop the writes to other shards."""
+        If a shard's leader does not respond, this node's replica or the last known totals are used.
+        So one failed shard does not stop writes to the others.
+        """
         others = [] if self.router is None else self.router.other_leaders()
         found = await asyncio.gather(*(self._ask_for_totals(node, prefixes) for node in others))
         replicas = [one for one in self.shards.replicas() if not any(one.shard in f for f in found)]
@@ -157,7 +168,8 @@ class Lists(Operations):
 
     @read(On.NODE)
     async def totals_on(self, node: int, prefixes: list[str]) -> ShardTotals:
-        """The totals of the shards that one node leads."""
+        """Sum the contexts, messages and bytes under each id prefix, for the shards that `node`
+        leads."""
         return await self._read_totals(
             [one for one in self.shards.replicas() if one.leads], prefixes
         )
@@ -179,7 +191,7 @@ class Lists(Operations):
 
 
 def _steps(found: list[tuple[Position, int]]) -> Iterator[tuple[int, list[str]]]:
-    """The ids at these positions in small groups, each with the shard that has it."""
+    """Group a page's context ids by shard, in batches of at most `VIEWS_PER_STEP`."""
     ids: dict[int, list[str]] = {}
     for (_, context_id), shard in found:
         ids.setdefault(shard, []).append(context_id)

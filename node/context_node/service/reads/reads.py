@@ -28,7 +28,8 @@ PAGE_BYTES_MAX = 8 << 20
 """Size of messages at which a page ends early. A page has at least one message."""
 
 PAGE_SIBLINGS_MAX = 100_000
-"""The same for the seqs in `siblings`. Each message lists all that share its parent."""
+"""A page also ends early when its lists of sibling messages exceed this many seqs. They grow
+quadratically, because each message lists all that share its parent."""
 
 EXPORT_BYTES = 1 << 20
 """Size at which a chunk of an export ends."""
@@ -36,8 +37,8 @@ EXPORT_BYTES = 1 << 20
 
 @dataclass(kw_only=True, eq=False)
 class Reads(Operations):
-    """The read operations on contexts. Each raises `ContextNotFound` for an unknown context.
-    `local`: see `find_context`."""
+    """The read operations on contexts. Each raises `ContextNotFound` for an unknown context. Reads
+    are linearizable, unless `local` gives a minimum version that is good enough."""
 
     histories: HistoryReader
     answers: LiveAnswers
@@ -60,9 +61,11 @@ class Reads(Operations):
         branch: Shown = "active",
         is_shared: bool = False,
     ) -> Page:
-        """Up to `limit` messages of a branch from `from_seq` on. A negative `from_seq` counts from
-        the end; None is the first message, or the newest if `descending`. With `is_shared`, the
-        page is for the model of another context."""
+        """Return up to `limit` messages of a branch, starting at `from_seq`.
+
+        A negative `from_seq` counts from the end. None means the first message, or the newest if
+        `descending`. With `is_shared`, only messages that other chats may recall are returned.
+        """
         replica, context = await find_context(self.shards, context_id, local)
         shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
         start = from_seq
@@ -107,13 +110,14 @@ class Reads(Operations):
         ranges: list[Range],
         descending: bool,
     ) -> Page:
-        """The page with these ranges of `shown`, up to `PAGE_BYTES_MAX`. Raises `ContextNotFound`
-        if the context is purged during the read."""
+        """Read the seq `ranges` of the branch `shown` into a page of at most about
+        `PAGE_BYTES_MAX`. Raises `ContextNotFound` if the context is purged during the read."""
         meta = context.meta
         revision = meta.revision
         tree, last_seq = meta.tree, meta.last_seq
         head_seq = shown.head if isinstance(branch, int) else meta.head_seq
         read_rows = partial(self.histories.read, replica, context, ranges, descending=descending)
+        # Most pages are small, so try without reserving memory first.
         rows = await read_rows(bytes_max=min(LARGE_WORK_BYTES, PAGE_BYTES_MAX))
         if sum([len(body) for _, body in rows]) >= LARGE_WORK_BYTES:
             rows.clear()  # Many requests may wait here.
@@ -132,7 +136,8 @@ class Reads(Operations):
         older, newer = shown.before(oldest, 1), shown.after(newest, 1)
         following = older if descending else newer
         rows = list(with_patches(replica, context, rows))
-        # A draft that has ended during the read must not be taken for a new one.
+        # If the context has changed, these rows may show an answer as unfinished although it has
+        # just ended.
         if replica.context(context.id) is context and context.meta.revision == revision:
             self.answers.discover(replica, context, rows)
         return Page(
@@ -154,10 +159,12 @@ class Reads(Operations):
     async def export(
         self, context_id: str, has_all: bool = True, has_omitted: bool = False
     ) -> AsyncIterator[bytes]:
-        """The whole history as JSON Lines, in chunks, up to the newest message at the start;
-        without `has_all` only its active branch. An error is raised instead of the first chunk,
-        also if the archive would provide it. Ends if the context is purged, also if a new one gets
-        its id."""
+        """Stream a context's history as JSON Lines, up to the message that was newest at the start.
+        Without `has_all`, only the active branch is exported.
+
+        Nothing is yielded until the first read has succeeded, so its error can still become the
+        response. The stream ends early if the context is purged.
+        """
         view = await self.get_context(context_id)
         first, last = 1, view.last_seq if has_all else view.head_seq
         while first <= last:
@@ -181,10 +188,12 @@ class Reads(Operations):
         has_all: bool,
         has_omitted: bool,
     ) -> tuple[list[bytes], int]:
-        """The first `EXPORT_BYTES` of the messages [first, last] of this incarnation, and the seq
-        of the last of them. Without `has_all`, only messages of the branch that ends at `last`.
-        Those that a fork has omitted come only with `has_omitted`: an import takes them for erased
-        ones."""
+        """Return about `EXPORT_BYTES` of the messages [first, last], and the last seq that was
+        read. Raises `ContextNotFound` if the context was purged, even if its id was reused.
+
+        Without `has_all`, only the branch that ends at `last` is read. `has_omitted` includes a
+        fork's placeholders for messages of other branches, which an import treats as erased.
+        """
         replica, context = await find_context(self.shards, context_id)
         if context.meta.incarnation != incarnation:
             raise not_found(context_id)
@@ -199,7 +208,7 @@ class Reads(Operations):
 
 
 def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
-    """The messages that a read pages through. Raises `MessageNotFound`."""
+    """Resolve a read's `branch` parameter to the seqs that it selects. Raises `MessageNotFound`."""
     if isinstance(branch, int):
         check_seq(meta, branch)
         return meta.tree.branch(meta.tree.newest_leaf(branch, meta.last_seq))

@@ -1,11 +1,13 @@
-"""Finds and reads messages in the other contexts of a scope, for the question of an append.
+"""Recalls messages from the other chats in a scope, such as all chats of one user.
 
     found = await others.matches(asking, question)       # each shard names its best messages
     said = await others.messages(asking, wanted, question, chars_max)
 
-Invariants: a context is marked before its text is read, so its erasures find the quotes. A shard
-that has no reachable leader is not asked, and one that was late is not asked again until it has
-answered a probe. So it delays no further append.
+Invariant: a context is marked as shared before its text is read, so that a later erasure knows to
+remove its quotes.
+
+Shards without a reachable leader are skipped. A shard that has timed out is skipped until it
+responds to a probe, so that it delays no further append.
 """
 
 import asyncio
@@ -48,20 +50,23 @@ from context_windows.window.ranges import merged
 PROBE_S = 1.0
 
 SHARD_RESULTS, MATCHES_MAX = 16, 200
-"""The `limit` of each shard's search, and the number of all matches whose neighbours count."""
+"""The number of results requested from each shard, and the number of best matches overall whose
+neighbouring messages are scored too."""
 
 READ_BYTES_MAX = 4 << 20
-"""Size of messages at which a shard reads no more for one question."""
+"""The most bytes of messages that a shard reads for one recall."""
 
 LATE_SCOPES_MAX = 1_000
-"""A shard that was late for more is late for all."""
+"""A shard that has timed out for more scopes (such as users) than this is skipped for all of
+them."""
 
 MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
-"""A real match has this share of the weight of a question's heaviest terms."""
+"""A message is relevant if it matches at least `MATCH_SHARE_MIN` of the total weight of the
+question's `MATCH_TERMS_MAX` most important terms."""
 
 WORD_BYTES = 5
-"""A shorter word counts less for that: in most languages it is there for the grammar, and a few
-chats are too few to show that."""
+"""Words shorter than this count less towards relevance. In most languages they are function words,
+and a few chats are too little text to learn that from frequencies."""
 
 _GRAMMAR = frozenset(
     query_terms(
@@ -70,7 +75,7 @@ _GRAMMAR = frozenset(
         " please were been being than then"
     )
 )
-"""English has many longer ones."""
+"""Common English function words, which count less towards relevance regardless of their length."""
 
 Result = TypeVar("Result")
 
@@ -85,28 +90,31 @@ class Located(NamedTuple):
 
 @dataclass(slots=True)
 class Asking:
-    """The calls for one question."""
+    """The state of one recall across other chats: which chats to search, and whether any were
+    missed."""
 
     peers: Peers
     is_partial: bool = False
-    """Whether a shard was left out."""
+    """Whether a shard was skipped because it was unreachable or too slow."""
 
 
 @dataclass(kw_only=True, eq=False)
 class OtherContexts(Operations):
-    """The operations of a recall with a scope."""
+    """The operations that recall messages from other chats in the same scope, such as the same
+    user's."""
 
     searches: Searches
     histories: HistoryReader
     tenants: Tenants
     wait_s: float
-    """How long one round of calls may take."""
+    """How long a recall waits for each round of concurrent calls to the shards."""
     _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
-    """By shard, the scopes for which it was late, and None for all. One user's many contexts are no
-    reason for others."""
+    """For each shard, the scopes for which it has timed out; None stands for all. They are tracked
+    separately, so that one user with many chats does not disable recall for others."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
-        """Those of the shards that answer in time."""
+        """Search the other chats for a question, and merge the matches of the shards that respond
+        in time."""
         ask = partial(
             self.match_peers, peers=asking.peers, question=question, terms=[*query_terms(question)]
         )
@@ -115,16 +123,19 @@ class OtherContexts(Operations):
         )
 
     async def profile(self, asking: Asking) -> list[ProfileEntry] | None:
-        """The entries of the scope's profile; None if its shard does not answer in time."""
+        """Return the facts in the user's profile, or None if its shard does not respond in time."""
         scope = asking.peers.scope
         shard = shard_for(scope.profile_id, self.shards.count)
         found = await self._ask(asking, [shard], partial(self.share_profile, scope=scope), None)
         return found[0] if found else None
 
     async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
-        """For a model's tool: the best visible messages of a context, and of the others in the
-        scope of its recall. The present question comes last, because a query repeats its words and
-        the model sees it anyway. Raises `ContextNotFound`."""
+        """Search a context and the other chats that it may recall from, for a model's search tool.
+        Raises `ContextNotFound`.
+
+        The current question is ranked last, because the query repeats its words and the model sees
+        it anyway.
+        """
         if (peers := await self.searches.peers(context_id)) is None:
             hits = await self.searches.search(context_id, text, limit + 1, "visible")
         else:
@@ -140,13 +151,15 @@ class OtherContexts(Operations):
         return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
-        """Mark contexts whose text is about to get into a message of another one."""
+        """Mark contexts as shared before another context quotes them, so that their erasures remove
+        the quotes."""
         await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
     async def messages(
         self, asking: Asking, wanted: Iterable[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Those of the messages that the asking context may still get, as by `read_said`."""
+        """Read excerpts of the `wanted` messages from other chats, skipping any that may no longer
+        be shared."""
         by_shard: defaultdict[int, list[Located]] = defaultdict(list)
         for source in wanted:
             by_shard[shard_for(source.context_id, self.shards.count)].append(source)
@@ -157,7 +170,8 @@ class OtherContexts(Operations):
         return [*chain(*await self._ask(asking, by_shard, ask, asking.peers.scope))]
 
     async def keep_probing(self) -> None:
-        """Find out when late shards answer in time again. Runs until cancelled."""
+        """Probe the shards that have timed out, and use them again once they respond. Runs until
+        cancelled."""
         while True:
             await asyncio.sleep(PROBE_S)
             await asyncio.gather(*map(self._probe, list(self._late)))
@@ -181,7 +195,9 @@ class OtherContexts(Operations):
         ask: Callable[[int], Awaitable[Result]],
         scope: RecallScope | None,
     ) -> list[Result]:
-        """The results of the shards that answer in time. `scope` is given if its size matters."""
+        """Call `ask` for the shards concurrently, and return the results that arrive in time. Pass
+        `scope` if the work grows with its size, to skip shards that have already timed out for
+        it."""
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
         async def ask_one(shard: int) -> list[Result]:
@@ -203,14 +219,15 @@ class OtherContexts(Operations):
     async def match_peers(
         self, shard: int, peers: Peers, question: str, terms: list[str]
     ) -> ShardMatches:
-        """The best messages of a shard. It needs no read barrier: `share_messages` has one."""
+        """Find a shard's best matches among the chats in `peers`. A stale result is harmless,
+        because `share_messages` reads their text after a read barrier."""
         replica, request = self.shards.replica(shard), peers.search(question, SHARD_RESULTS)
         replica.machine.check_serves()
         return await self.searches.matches_in(replica, request, terms, peers)
 
     @write(On.SHARD_LEADER)
     async def share_profile(self, shard: int, scope: RecallScope) -> list[ProfileEntry]:
-        """Mark the scope's profile, and read it."""
+        """Mark a user's profile as shared, and return its facts."""
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
         await self._mark(replica, scope.profile_id, scope)
@@ -221,14 +238,16 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def mark_context(self, context_id: str, scope: RecallScope) -> None:
-        """`mark` for one."""
+        """Record that other chats in `scope` may quote this context, so that its erasures remove
+        the quotes."""
         await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
     async def share_messages(
         self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Mark the contexts of the messages, and read those that a model may still get."""
+        """Mark the contexts of the `wanted` messages as shared, and return excerpts of the messages
+        that other chats may still see."""
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)
         for source in wanted:
@@ -260,7 +279,8 @@ class OtherContexts(Operations):
     def _shared_seqs(
         self, replica: Replica, context: Context, peers: Peers, seqs: Iterable[int]
     ) -> list[int]:
-        """Those that a model may get. Whatever changes that from now on withdraws them."""
+        """Filter `seqs` to the messages that other chats may quote. The context must be marked as
+        shared, so that a later erasure removes the quotes."""
         meta = context.meta
         shown = peers.shown(context.id, meta, self.tenants)
         if shown is None or peers.scope not in meta.sharing.shared_in:
@@ -272,7 +292,8 @@ class OtherContexts(Operations):
 def source_scores(
     found: ShardMatches, question: str, weights: Mapping[str, float]
 ) -> dict[Located, float]:
-    """How much the matches and their neighbours are worth in a window, if they are short."""
+    """Score the matches from other chats, and their neighbouring messages, before any adjustment
+    for length."""
     scores = candidate_scores(found, query_terms(question), weights)
     by_context: defaultdict[tuple[str, int], dict[int, float]] = defaultdict(dict)
     for position, score in ranking.best(scores, MATCHES_MAX):
@@ -287,8 +308,8 @@ def source_scores(
 
 
 def has_real_match(found: ShardMatches, question: str) -> bool:
-    """Whether a message is about the question: it has a fair share of its words, or a close
-    meaning. A score cannot tell that, because it has no scale."""
+    """Return whether any match is relevant to the question, by sharing enough of its words or being
+    close in meaning. Scores cannot show this, because they have no absolute scale."""
     counts, terms = found.counts, query_terms(question)
     weights = [
         term_share(term)

@@ -12,13 +12,15 @@ from context_node.state.shard.erasures import erased_seqs
 from context_windows.window.ranges import merged, without
 
 READ_BYTES_MAX = 4 << 20
-"""Only an app that appends to the context itself can make it so large."""
+"""The most bytes read from a user's profile. It gets this large only if an app appends to it
+directly."""
 
 
 async def read_entries(
     histories: HistoryReader, replica: Replica, profile_id: str
 ) -> list[ProfileEntry]:
-    """The oldest first; none without the context. Raises `ArchiveUnavailable`."""
+    """Return the facts in a user's profile, oldest first; none if it does not exist. Raises
+    `ArchiveUnavailable`."""
     context = replica.context(profile_id)
     if context is None or context.meta.status != ACTIVE:
         return []

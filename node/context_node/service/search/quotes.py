@@ -1,4 +1,5 @@
-"""Makes the quotes of stored messages: plain text, cut to size, and counted."""
+"""Turns recalled messages into quotes: plain text that is shortened to fit, with its token
+count."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -22,21 +23,21 @@ from context_windows import formats, tokens
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
-"""One quote takes at most this fraction of a block, so that a long message leaves room for
-others."""
+"""The token budget for recall is divided by this to limit a single quote, so that one long message
+leaves room for others."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
-"""The bounds of that fraction."""
+"""The lower and upper bounds for the token limit of a single quote."""
 
 CHARS_PER_TOKEN_MAX = 6
-"""A longer text is cut before it is counted."""
+"""Text is cut to this many characters for each allowed token before its tokens are counted."""
 
 INLINE_BYTES_MAX = 64 << 10
-"""Messages of one read that have more bytes are quoted in a thread."""
+"""The most bytes of messages that are turned into quotes on the event loop. More go to a thread."""
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
-    """What a quote needs of a message."""
+    """A message's text or an excerpt of it, with its speaker and time, ready to be quoted."""
 
     seq: int
     role: str
@@ -45,16 +46,20 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     text: str
     is_excerpt: bool
     words: int
-    """About how many its whole text has."""
+    """The approximate number of words in the complete message."""
     source: str = ""
-    """The id of its context, if that is another one."""
+    """The id of the message's context; empty if that is the context doing the recall."""
 
 
 def read_said(
     rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
 ) -> list[Said]:
-    """The messages with their `excerpt`. System messages are left out, and those without text.
-    Those of another context, the `source`, have no secrets, and quote no further messages."""
+    """Extract from each message the excerpt that best fits the question, skipping system messages
+    and those without text.
+
+    If the messages are from another context, `source`, secrets are masked, and messages that
+    themselves quote others are skipped.
+    """
     messages = [
         (seq, msgspec.json.decode(body))
         for seq, body in rows
@@ -73,13 +78,14 @@ def read_said(
 
 
 def _speaker(message: dict[str, Any]) -> str:
-    """The `name` of a message, or else that in its metadata. A tool's is in its text."""
+    """Return the author's `name` from a message or its metadata. It is empty for a tool result,
+    whose text already names the tool."""
     name = formats.unknown_fields(message).get("name") or message["metadata"].get("name")
     return name[:NAME_CHARS_MAX] if isinstance(name, str) and message["role"] != "tool" else ""
 
 
 class Quoter:
-    """Quotes messages for one question, in a block of at most `block_tokens`."""
+    """Builds the quotes that are recalled for one question, sized for a total of `block_tokens`."""
 
     def __init__(self, question: str, config: Config, block_tokens: int) -> None:
         self.question = question
@@ -88,10 +94,11 @@ class Quoter:
             QUOTE_TOKENS_MIN, min(QUOTE_TOKENS_MAX, block_tokens // QUOTE_DIVISOR)
         )
         self.chars_max = CHARS_PER_TOKEN_MAX * self._tokens_max
-        """No quote has more of its message."""
+        """The most characters of a message that a quote can contain."""
 
     def frame_tokens(self, opening: str) -> int:
-        """The cost of a block without quotes."""
+        """Count the tokens of the text that surrounds the quotes, including the message's
+        overhead."""
         part = {"type": "text", "text": opening + CLOSING}
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count
@@ -103,6 +110,7 @@ class Quoter:
             count = self._count(line)
             if count <= self._tokens_max or chars <= QUOTE_TOKENS_MIN // 4:
                 break
+            # Aim 10 % below the limit, because tokens are not spread evenly over the text.
             chars = min(chars, len(text)) * self._tokens_max * 9 // (10 * count)
             text = excerpt(text, self.question, chars)
         day, is_excerpt = day_line(said.at, is_other=bool(said.source)), text is not said.text
@@ -110,7 +118,7 @@ class Quoter:
         return Quote(said.seq, score, line, count, day, *cost, said.source, said.at)
 
     def entry(self, entry: ProfileEntry, profile_id: str) -> Quote:
-        """It is never cut."""
+        """Quote a fact from a user's profile, without shortening it."""
         line, at = quote_line(entry.id, "", entry.text), entry.inserted_at
         day = day_line(at, is_other=False)
         return Quote(

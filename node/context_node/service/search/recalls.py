@@ -1,9 +1,10 @@
-"""Searches the history for the question of an append, on the leader and before its command.
+"""Searches the history for messages related to a new question, before its append is proposed.
 
     command = await recaller.with_candidates(replica, command, request)
 
-The state machine makes the block (`state/apply/recalls.py`). Invariant: a search that fails or
-is late never fails the append. docs/design/search.md has the reasons.
+The state machine chooses among these candidates, and inserts them into the window as one message,
+called a block (`state/apply/recalls.py`). Invariant: a search that fails or times out never fails
+the append. See docs/design/search.md.
 """
 
 import asyncio
@@ -52,52 +53,55 @@ from context_windows.window.ranges import merged
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""The default size of a block, as a share of the room and the list. `auto` is there to save
-cost."""
+"""For each recall mode, the default share of the window's room for earlier messages and identifiers
+that recalled text may take. It is small for `auto`, which is meant to save cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
-"""Notes take the place of the older turns, so there is more to recall."""
+"""The minimum default share of the window for recalled text if the policy keeps notes. Notes
+displace older turns, so there is more to recall."""
 
 DEFAULT_TOKENS_MAX = 6_000
-"""Maximum of that default. Further matches are weak, and each block is paid at the full price."""
+"""The upper limit of the default token budget for recall. Further matches are weak, and recalled
+text is billed without a cache discount."""
 
 RATIO, LARGE_RATIO = 1.5, 1.0
 LARGE_BUDGET = 8_000
-"""The default ratio of `auto`, and that from this budget on. A large window has a fair match for
-most questions, and a block adds less to its cost."""
+"""The token budget from which `auto` recalls more readily: a match must then beat the window's best
+by the factor `LARGE_RATIO` instead of `RATIO`. A large window has a fair match for most questions,
+and recall adds relatively little to its cost."""
 
 MESSAGES_PER_READ = 32
 MESSAGES_MAX = 2_000
 READ_BYTES_MAX = 16 << 20
-"""The number and the size of messages at which a search reads no more."""
+"""The most bytes of messages that a recall reads to build its quotes."""
 
 SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
-"""The most messages of other contexts that one question reads, and the cost that it assumes for
-each."""
+"""The most messages that a recall reads from other chats, and the tokens assumed for each when
+deciding how many to read."""
 
 SHARED_ATTEMPTS = 2
-"""After so many stale attempts, an append does without other contexts."""
+"""After this many attempts have failed with `Stale`, an append stops recalling from other chats."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """One question, and the window that it will join."""
+    """The inputs of one recall: the question, the limits, and what the window already contains."""
 
     question: str
     branch: Branch
     shown: set[Place]
-    """The messages that the window has, also in blocks."""
+    """The messages that are already in the window, directly or as quotes."""
     tokens_max: int
     ratio: float
     free_tokens: int
-    """What the append leaves for a block before anything is evicted; negative if it evicts
-    anyway."""
+    """The tokens left for recalled text before a compaction is needed; negative if the append may
+    remove messages from the window anyway."""
     has_profile: bool
 
 
 class RecallCounts:
-    """For the metrics: the questions by `recalled` or the reason why they got no block, and the
-    `tokens` of all blocks."""
+    """Recall metrics: the number of questions for each outcome, and the total of recalled
+    tokens."""
 
     def __init__(self) -> None:
         self.outcomes = dict.fromkeys(("recalled", *get_args(Skipped)), 0)
@@ -110,7 +114,8 @@ class RecallCounts:
 
 @dataclass(eq=False)
 class Recaller:
-    """Finds candidates for blocks. `timeout_s` limits each search with its reads."""
+    """Finds old messages to recall for a new question. `timeout_s` limits each search with its
+    reads."""
 
     searcher: Searcher
     others: OtherContexts
@@ -122,8 +127,8 @@ class Recaller:
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """The command with the candidates for its question, if recall is on for it. `attempts` were
-        stale before."""
+        """Add candidate quotes for its question to an append command, if recall is enabled.
+        `attempts` is the number of earlier attempts at this append."""
         context = replica.context(command.context_id)
         if context is None:
             return command
@@ -177,7 +182,8 @@ class Recaller:
         *,
         needs_profile: bool,
     ) -> Candidates:
-        """The candidates of the `search`, if there is one, and the profile."""
+        """Collect the candidate quotes for `search`, if given, and the user's profile if it is
+        needed."""
         shared = asking and Shared(asking.peers.scope, replica.applied_index)
         if asking and shared and needs_profile:
             entries = await self.others.profile(asking)
@@ -200,9 +206,11 @@ class Recaller:
         if matches and search.ratio and not has_real_match(matches, question):
             matches = replace(matches, candidates=[])
         is_complete = sum([not source for source, _ in shown]) >= count_in(search.branch.ranges)
+        # If the window has the whole chat and keeps it, only other chats could add anything.
         if is_complete and search.free_tokens >= 0 and not (matches and matches.candidates):
             return Candidates("not_needed")
-        # A late model leaves half of the time for keywords.
+        # Wait only half the time for the embedding model, so that keyword matches can still be used
+        # if it is slow.
         wait_s, counts = self.timeout_s / 2, matches.counts if matches else None
         own, weights, coverage = await self.searcher.scores(
             replica, context, question, search.branch, wait_s, counts
@@ -224,7 +232,8 @@ class Recaller:
             return found
         wanted = [(outside, search.tokens_max)]
         if search.free_tokens < search.tokens_max:
-            # Some of these stay in the window, so there must be more than a block takes.
+            # This append may evict matches that are in the window now. Only some will leave, so
+            # prepare more of them than would fit.
             wanted.append((inside, 2 * search.tokens_max))
         quoter, quotes = Quoter(question, context.meta.config, search.tokens_max), list[Quote]()
         for places, size in wanted:
@@ -260,7 +269,8 @@ class Recaller:
         ranked: Sequence[int],
         tokens_min: int,
     ) -> list[Quote]:
-        """The quotes of the first messages, until they have `tokens_min`."""
+        """Quote the messages in `ranked`, best first, until the quotes total at least `tokens_min`
+        tokens."""
 
         def make(rows: Sequence[BodyRow]) -> list[Quote]:
             said = read_said(rows, quoter.question, quoter.chars_max)
@@ -290,7 +300,7 @@ def _best_first(quotes: Iterable[Quote]) -> tuple[Quote, ...]:
 
 
 def _without_copies(said: Iterable[Said]) -> Iterable[Said]:
-    """Forks have the same messages."""
+    """Remove duplicate messages, which occur because forks copy their source's history."""
     return {(each.seq, each.at, each.text): each for each in said}.values()
 
 

@@ -1,7 +1,8 @@
-"""Which other contexts a context may recall from.
+"""Decides which other contexts a context may recall from.
 
-Invariant: a scope has the contexts of one tenant (S6), whatever their metadata says, and whichever
-key asks.
+A scope is the set of contexts with the same value in one metadata field, such as a user id.
+Invariant: a scope never spans tenants (S6), whatever the metadata says and whichever API key is
+used.
 """
 
 from collections.abc import AsyncGenerator
@@ -23,14 +24,18 @@ CHATS_PER_SLICE = 50
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
-    """The active contexts of a scope, except the asking context, its source, and the forks of both.
-    Those have the asking context's own messages, also the ones that it has hidden or erased."""
+    """The other chats that a context may recall from: the active contexts in its scope, such as one
+    user's.
+
+    The context itself, the one it was forked from, and the forks of both are excluded. They hold
+    copies of its messages, including those that it has hidden or erased.
+    """
 
     scope: RecallScope
     origins: frozenset[str] = frozenset()
-    """The ids of the asking context and of its source."""
+    """The ids of the recalling context and of the context that it was forked from."""
     own_id: str = ""
-    """A context that counts all the same."""
+    """The id of the recalling context, if the search should include it too."""
 
     def has(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> bool:
         return (
@@ -41,19 +46,22 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def shown(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> Branch | None:
-        """The messages of a context that the asking model may get; None if it is no peer."""
+        """Return the messages of a context that may be recalled, or None if the whole context is
+        excluded."""
         if not self.has(context_id, meta, tenants):
             return None
         return meta.visible() if context_id == self.own_id else meta.shared()
 
     def search(self, text: str, limit: int) -> SearchContexts:
-        """A search that covers at least these contexts."""
+        """Build a search request for the whole scope. Its results must still be filtered with
+        `shown`."""
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)
 
 
 def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) -> Peers | None:
-    """None if the context's recall has no scope, or the context is not in one."""
+    """Describe the other chats that a context may recall from. Returns None if its policy has no
+    recall scope, or its metadata puts it in none."""
     meta, settings = context.meta, recall_for(context.meta.config.policy, policies)
     key = None if settings is None else settings.scope
     if key is None or (value := scope_value(meta.metadata, key)) is None:

@@ -1,13 +1,11 @@
-"""Scores the messages of one branch for a text, for search and for recall.
+"""Ranks the messages of one branch against a query, for search and for recall.
 
     found = await searcher.scores(replica, context, "Where did we meet?", branch)
     found.scores    # {41: 7.2, 42: 5.8}
 
-It sees every applied message, needs neither a flush nor the archive, and may be cancelled.
-
-The messages that have the words of a query are found in slices. Stored messages are in the shard's
-index. Pending ones are split into words for each search, so a search flushes nothing. Only messages
-of the given histories are counted: no result depends on other data.
+A search sees every applied message, never reads the archive, and may be cancelled. Flushed messages
+are found in the shard's index. Unflushed ones are split into words for each search, so no flush is
+needed. Word frequencies come only from the searched histories, so no result depends on other data.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -37,21 +35,21 @@ from context_node.storage.databases.search_index import ROWS_PER_STEP
 from context_windows.window.ranges import Range
 
 ROWS_PER_WORD_MAX: Final = 10_000
-"""Of the messages with one word in one shard, only this many of the newest are ranked."""
+"""The most matches of a single word that a shard ranks. The newest are kept."""
 
 ROWS_PER_READ: Final = 1_000
 
 INLINE_BYTES_MAX: Final = 32 << 10
-"""A larger pending message is split into words in a thread."""
+"""Unflushed messages above this size are split into words in a thread."""
 
 
 RECALL_CANDIDATES: Final = 1_000
 
 RESULT_CANDIDATES: Final = 100
-"""Only the messages with the highest sums of weights get a score of their own."""
+"""How many messages a search scores in full, chosen by the total weight of their matching words."""
 
 INLINE_MATCHES_MAX: Final = 30_000
-"""More matches of terms are ranked in a thread."""
+"""The most word matches that are ranked on the event loop. More go to a thread."""
 
 
 class Searched:
@@ -60,7 +58,7 @@ class Searched:
     def __init__(
         self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
     ) -> None:
-        """`tail` are the context's pending messages."""
+        """Capture a branch for searching. `tail` holds the context's unflushed messages."""
         self.ordinal = ordinal
         self.branch = branch
         self.messages = count_in(branch.ranges)
@@ -71,7 +69,7 @@ class Searched:
             (rowid(ordinal, first), rowid(ordinal, last))
             for first, last in branch.between(1, tail_from - 1)
         ]
-        """The row ids of the other messages."""
+        """The ranges of search index rows that hold the branch's flushed messages."""
 
     async def search_pending(self, found: WordMatches) -> None:
         for seq, body in reversed(self.pending):
@@ -119,12 +117,12 @@ class Matches(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Searcher:
-    """The searches of one node in single contexts. Methods raise `Unavailable`."""
+    """Ranks the messages of a single context against a query. Methods raise `Unavailable`."""
 
     is_on: bool
-    """Whether this node keeps the index. If not, nothing has a score."""
+    """Whether this node keeps a search index. If not, searches find nothing."""
     embeddings: "Embeddings | None"
-    """None without a model."""
+    """Provides semantic search; None if no embedding model is configured."""
 
     async def scores(
         self,
@@ -135,10 +133,12 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """By seq, how much a message of the branch is worth in a window that ends with `text`;
-        above 0. The wait for the embedding model ends after `wait_s`, or at its own time limit. The
-        counts of `others` join those of the branch, so that the scores can be compared with those
-        of other contexts."""
+        """Score a branch's messages for recall, by how well they or their neighbours match `text`.
+        All scores are positive.
+
+        Waits at most `wait_s` for the embedding model. `others` adds the word frequencies of other
+        contexts, to make the scores comparable with theirs.
+        """
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text)
         own, weights, coverage = await self._own_scores(
@@ -153,7 +153,8 @@ class Searcher:
     async def matches(
         self, replica: Replica, context: Context, text: str, branch: Branch
     ) -> Matches:
-        """As `scores`, for a list of results: only messages that match themselves."""
+        """Score a branch's messages for a list of search results. Unlike recall, this leaves out
+        messages that are only next to a match."""
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text, is_typed=True)
         own, weights, coverage = await self._own_scores(
@@ -198,8 +199,8 @@ async def match_words(
     terms: Sequence[str],
     titles: Sequence[tuple[int, int, bytes]] = (),
 ) -> tuple[WordMatches, WordCounts]:
-    """Search the histories, of which the newest come first. `terms` is from `query_terms`. `titles`
-    are searched too, as rows of the index. Raises `Unavailable`."""
+    """Find the messages and `titles` that contain the query's `terms`, and count each term's
+    matches. Pass the newest histories first. Raises `Unavailable`."""
     found = WordMatches(terms, ROWS_PER_WORD_MAX)
     found.add(titles)
     for history in histories:
@@ -220,7 +221,8 @@ async def best_matches(
     per_context: int,
     count: int,
 ) -> list[tuple[int, int, bytes, float]]:
-    """`WordMatches.best`, for the results of `match_words`."""
+    """Select the `count` best word matches, at most `per_context` from each context. Each is
+    returned as (row id, word count, matched terms, total weight)."""
     known = word_weights(counts)
     weights = [known.get(term, 0) for term in counts.matching]
     rank = partial(found.best, weights, [each.ordinal for each in histories], per_context, count)
@@ -228,7 +230,7 @@ async def best_matches(
 
 
 def word_weights(counts: WordCounts) -> dict[str, float]:
-    """By term, the weights of the words that some message has."""
+    """Return a weight for each query term that has a match. Rarer terms weigh more."""
     return {
         term: term_share(term) * ranking.word_weight(counts.messages, matching)
         for term, matching in counts.matching.items()
@@ -239,7 +241,7 @@ def word_weights(counts: WordCounts) -> dict[str, float]:
 def _without_erased(
     replica: Replica, context: Context, scores: dict[int, float]
 ) -> dict[int, float]:
-    """An erasure or a purge may have been applied between two slices."""
+    """Drop the scores of messages that were erased or purged while the search was running."""
     if (present := same_context(replica, context)) is None:
         return {}
     for seq in erased_seqs(present.meta.history.erasures):
@@ -248,7 +250,8 @@ def _without_erased(
 
 
 def _steps(spans: Iterable[Range]) -> Iterator[list[Range]]:
-    """The spans in groups of at most `ROWS_PER_STEP` row ids. A long one begins at its end."""
+    """Split ranges of row ids into batches of at most `ROWS_PER_STEP` rows, taking each range from
+    its newest end."""
     step: list[Range] = []
     room = ROWS_PER_STEP
     for first, last in spans:

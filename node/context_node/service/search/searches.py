@@ -69,24 +69,27 @@ from context_windows.window.items import timestamp
 from context_windows.window.ranges import Range
 
 CONTEXTS_MAX, SHARD_CONTEXTS_MAX = 10_000, 2_500
-"""Each shard searches its share of this many contexts, up to its own maximum: those with the newest
-messages."""
+"""The most contexts that one search covers in total, and in a single shard. Each shard takes an
+equal share, and prefers the contexts with the newest messages."""
 
 MANY_CONTEXTS, MANY_CONTEXTS_BYTES = 1_000, 2 << 20
-"""A search in more contexts than this waits as a large request of this size does. Many at once
-would fill the memory, and none would end in time."""
+"""A search of more than `MANY_CONTEXTS` contexts reserves `MANY_CONTEXTS_BYTES` of memory. Without
+this, many such searches at once would fill the memory and all time out."""
 
 COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
-"""Each shard compares the vectors of its share of these, in the newest contexts."""
+"""The most contexts and messages whose embeddings one search compares, divided equally among the
+shards. The newest contexts come first."""
 
 CANDIDATES_PER_RESULT, SPARE_CANDIDATES = 3, 7
-"""A shard names more messages than are wanted, because it knows only its own counts."""
+"""How many candidates a shard returns for each requested result, and how many spare ones at least.
+Its ranking is approximate, because it knows only its own word frequencies."""
 
 CANDIDATES_MAX: Final = 4_096
-"""Each shard names at most its share of this many messages, but enough to fill the results."""
+"""The limit on candidates from all shards together. Each may still return enough to fill the
+results."""
 
 ARCHIVE_WAIT_S: Final = 2.0
-"""Maximum time that one search waits for the snippets of trimmed messages."""
+"""How long a search waits for the snippets of messages that are only in the archive."""
 
 _CONTEXTS_PER_SLICE: Final = 100
 _RANGES_PER_CONTEXT: Final = 10
@@ -102,26 +105,29 @@ class Candidate(NamedTuple):
     incarnation: int
     last_message_at_ms: int
     seq: int
-    """0 for the title of the context."""
+    """The message's seq, or 0 if the match is in the context's title."""
     words: bytes
-    """The positions of its words in `query_terms`."""
+    """The indexes of the query terms that the message contains, one byte each."""
     size: int
     closeness: float = 0
 
 
 class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
-    """The first step of one shard."""
+    """A shard's word frequencies and best candidates, from which the overall ranking is
+    computed."""
 
     counts: WordCounts
     candidates: list[Candidate]
     is_complete: bool
     embeddings: Coverage = "off"
     branches: dict[str, list[Range]] = {}
-    """In a search among `Peers`: the searched messages of the candidates' contexts."""
+    """For recall across chats, the seq ranges searched in each candidate's context, which identify
+    the neighbours of a match."""
 
 
 class Chosen(NamedTuple):
-    """A context of a search, without its record: that may be large."""
+    """A context selected for a search, with only the fields it needs. The full record may be
+    large."""
 
     id: str
     incarnation: int
@@ -157,7 +163,8 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def peers(self, context_id: str) -> Peers | None:
-        """The scope of a context's recall, if it has one. Raises `ContextNotFound`."""
+        """Describe the other chats that a context may recall from, if any. Raises
+        `ContextNotFound`."""
         replica, context = await find_context(self.shards, context_id)
         return peers_of(context, replica.machine.policies, self.tenants)
 
@@ -214,7 +221,7 @@ class Searches(Operations):
     async def search_shard(
         self, shard: int, index: int, request: SearchContexts, peers: Peers | None = None
     ) -> ShardMatches:
-        """The counts and the best messages of one shard at `index` or later."""
+        """Return a shard's word frequencies and best matches, once it has applied log `index`."""
         replica = await self.lists.replica_at(shard, index)
         terms = query_terms(request.text, is_typed=True)
         return await self.matches_in(replica, request, terms, peers)
@@ -222,7 +229,8 @@ class Searches(Operations):
     async def matches_in(
         self, replica: Replica, request: SearchContexts, terms: Sequence[str], peers: Peers | None
     ) -> ShardMatches:
-        """As `search_shard`, for these terms of the request's text."""
+        """Search one replica's matching contexts for `terms`, and return its word frequencies and
+        best matches."""
         self._check_search_is_on()
         shown = None if peers is None else partial(peers.shown, tenants=self.tenants)
         chosen, has_all = await choose_contexts(replica, request, self.shards.count, shown)
@@ -242,7 +250,8 @@ class Searches(Operations):
     async def _close_messages(
         self, replica: Replica, chosen: Sequence[Chosen], text: str
     ) -> tuple[dict[str, dict[int, float]], Coverage]:
-        """By context and seq, the closeness of the messages whose meaning is near the text."""
+        """Find messages by semantic similarity to `text`. Returns their similarity by context id
+        and seq, and how completely the embeddings covered the search."""
         if (embeddings := self.searcher.embeddings) is None:
             return {}, "off"
         close: dict[str, dict[int, float]] = {}
@@ -274,8 +283,8 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None,
     ) -> list[Hit]:
-        """Those of the messages that still exist, with their snippets. With an `own_id`, those of
-        other contexts have no secrets."""
+        """Build results with snippets for the candidates that still exist. If `own_id` is given,
+        secrets are masked in the results from all other contexts."""
         replica = await self.lists.replica_at(shard, index)
         wanted = []
         for candidate, score in scored:
@@ -297,7 +306,8 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None = None,
     ) -> list[Hit]:
-        """Read each (context, seq, score), except those that are erased or purged by now."""
+        """Build a search result for each (context, seq, score), skipping messages that are gone by
+        now."""
         until = asyncio.get_running_loop().time() + archive_wait_s
         hits = []
         for context, seq, score in scored:
@@ -321,11 +331,12 @@ class Searches(Operations):
             if hit is not None:
                 hits.append((context, hit))
         await pause(replica)
+        # Check again, because a message may have been erased while later ones were read (H8).
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
 
     async def _text_before(self, replica: Replica, context: Context, seq: int) -> str:
-        """The beginning of the message before this one. That may ask for a password, or have one
-        that this one repeats."""
+        """Return the start of the text of message `seq`'s parent. Masking secrets needs it, because
+        the parent may ask for a password or contain one that is repeated."""
         ranges = Branch([(1, seq)]).between(*[context.meta.tree.parent(seq)] * 2)
         for _, body in await self.histories.read(replica, context, ranges, bytes_max=1):
             text = await in_thread_if(len(body) > CHUNK_CHARS, partial(message_text, body))
@@ -334,14 +345,18 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_text_before(self, context_id: str, seq: int) -> str:
-        """`_text_before`, by the id of the context. Raises `ContextNotFound`."""
+        """Return the start of the text of message `seq`'s parent, for masking secrets. Raises
+        `ContextNotFound`."""
         return await self._text_before(*await find_context(self.shards, context_id), seq)
 
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """None if only the hash of one of its words has matched. With the text `before` it, it is
-        for another context, which gets no secrets, and no results of history tools."""
+        """Add a snippet to a search result, or return None if the match was only a hash collision.
+
+        For a result from another chat, pass the preceding message's text as `before`. Secrets are
+        then masked, and results of history tools are dropped.
+        """
         if before is not None and named_sources(body, hit.context_id):
             return None
         message, whole = msgspec.json.decode(body), message_text(body)
@@ -354,7 +369,8 @@ class Searches(Operations):
 
 
 def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> list[Hit]:
-    """None if the title has changed, or only the hash of one of its words has matched."""
+    """Return the search result for a context's title, or an empty list if the title has changed or
+    the match was only a hash collision."""
     if not has_term(title := title_of(meta.metadata), weights):
         return []
     text, highlights = snippet(title, weights)
@@ -363,7 +379,7 @@ def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> lis
 
 
 async def _reserve_matches(terms: Sequence[str], messages: int) -> None:
-    """Wait for the memory of the matches that a search of so many messages may find."""
+    """Reserve enough memory for the matches of `terms` in this many messages."""
     await reserve_memory(8 * len(terms) * min(messages, ROWS_PER_WORD_MAX))
 
 
@@ -374,8 +390,9 @@ async def choose_contexts(
     shown: Callable[[str, ContextMeta], Branch | None] | None = None,
     count_max: int = SHARD_CONTEXTS_MAX,
 ) -> tuple[list[Chosen], bool]:
-    """The shard's share of the contexts of a search, the newest first, and whether those are all
-    that it has. With `shown` they are for a model: only those messages, and no titles."""
+    """Select the contexts to search in one shard, newest first, and return whether all matching
+    ones fit the limit. If `shown` is given, only the messages that it returns are searched, and no
+    titles."""
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
     )
@@ -408,8 +425,8 @@ async def choose_contexts(
 async def _matching_ids(
     replica: Replica, wanted: ListFilter, listed_at_once: int
 ) -> AsyncIterator[list[str]]:
-    """The ids in slices. One list should have all that are needed: a context that gets a message
-    moves to a page that was already read."""
+    """Yield the ids of matching contexts in batches. Choose `listed_at_once` large enough for a
+    single listing, because a context that gets a message between two listings is missed."""
     after: Position | None = None
     while True:
         await pause(replica)
@@ -426,7 +443,8 @@ async def _matching_ids(
 def _find(
     replica: Replica, ids: Sequence[str]
 ) -> dict[str, tuple[int, ContextMeta, list[MessageRow]]]:
-    """The ordinals, the records and the pending messages of contexts, without loading them."""
+    """Return each context's internal number, record and unflushed messages, without loading its
+    window."""
     loaded, purged = replica.machine.contexts, replica.machine.changes.purged_ids
     rows = replica.store.records([name for name in ids if not (name in loaded or name in purged)])
     found = {
@@ -437,7 +455,7 @@ def _find(
 
 
 async def _titles(chosen: Sequence[Chosen]) -> list[tuple[int, int, bytes]]:
-    """The words of the titles, as the index would have a message with seq 0."""
+    """Convert the contexts' titles to search index rows, as if each were a message with seq 0."""
     rows = []
     for start in range(0, len(chosen), _CONTEXTS_PER_SLICE):
         rows += [
@@ -455,7 +473,8 @@ def _candidates(
     close: Mapping[str, Mapping[int, float]],
     count: int,
 ) -> list[Candidate]:
-    """The `best_matches`, and at most `count` messages that are only close in meaning."""
+    """Combine the `best` keyword matches with up to `count` messages that are similar only in
+    meaning."""
     contexts = {each.searched.ordinal: each for each in chosen}
     found = {at: (words, size) for at, size, words, _ in best}
     near = {
@@ -474,7 +493,7 @@ def _candidates(
 
 
 def joined_matches(parts: Sequence[ShardMatches]) -> ShardMatches:
-    """Those of several shards together."""
+    """Merge the word frequencies and candidates of several shards."""
     counts = WordCounts()
     for part in parts:
         counts.add(part.counts)
@@ -490,7 +509,8 @@ def joined_matches(parts: Sequence[ShardMatches]) -> ShardMatches:
 def candidate_scores(
     found: ShardMatches, terms: Sequence[str], weights: Mapping[str, float]
 ) -> dict[int, float]:
-    """By position, the scores of the candidates of a search."""
+    """Score each candidate by BM25 and semantic similarity. The keys are indexes into
+    `found.candidates`."""
     candidates = found.candidates
     by_term = [weights.get(term, 0) for term in terms]
     by_words = {
@@ -505,7 +525,8 @@ def candidate_scores(
 async def _best_candidates(
     found: ShardMatches, weights: Mapping[str, float], request: SearchContexts
 ) -> list[tuple[Candidate, float]]:
-    """The results with their scores, the best first. Of equal ones the newer is better."""
+    """Rank the candidates, and return the best with their scores, within the request's limits. Ties
+    go to the newer message."""
 
     def rank(scored: tuple[Candidate, float]) -> tuple[float, int, str, int]:
         candidate, score = scored

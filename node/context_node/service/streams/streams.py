@@ -27,7 +27,8 @@ FOLLOWED_MAX = 10_000
 """Maximum number of streams that this node reads for other nodes."""
 
 FORGOTTEN_S = 120.0
-"""Time without a request after which a stream is closed: the node that fetched it is gone."""
+"""A stream that another node has not polled for this long is closed, because that node is probably
+gone."""
 
 ASK_S = 20.0
 """Maximum time that one request waits for a frame."""
@@ -82,7 +83,8 @@ class RemoteSubscription:
 
 
 FrameSource = Subscription | RemoteSubscription
-"""The frames of one context: the replay, then one `context` frame, then live events."""
+"""A local or remote source of a context's events: past messages, one `context` frame, then live
+events."""
 
 
 @dataclass(slots=True)
@@ -102,18 +104,22 @@ class StreamReads(Operations):
     histories: HistoryReader
     answers: LiveAnswers
     stream_lag_max: int
-    """Number of messages that a stream may be behind; above it, it gets a gap."""
+    """How many messages a subscriber may fall behind before they are replaced by one `gap`
+    frame."""
     budget: StreamBudget
-    """For the subscriptions that other nodes fetch."""
+    """The memory budget for the subscriptions that this node serves to other nodes."""
     _followed: dict[int, _Followed] = field(default_factory=dict)
-    """Those subscriptions, by handle."""
+    """The subscriptions that this node serves to other nodes, keyed by handle."""
     _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
-        """Follow the active branch of a context, beginning after the seq `cursor` (0: with the
-        first message, -1: after the head). The message at the cursor comes again if it has grown.
-        Raises `CursorAhead` for a cursor beyond the newest message. Deltas are for `format`; whole
-        messages are as stored."""
+        """Subscribe to a context's active branch, starting after the seq `cursor`: 0 replays
+        everything, and -1 sends only new messages. Raises `CursorAhead` for a cursor beyond the
+        newest message.
+
+        The message at the cursor is resent if it may have changed. Deltas use `format`; whole
+        messages are sent as stored.
+        """
         if self.router is None or self.router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
         node, handle = await self.open_stream(context_id, cursor, format)
@@ -143,7 +149,8 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
-        """`Subscription.wait`, for at most `ASK_S`."""
+        """Wait until a stream may have a frame, for at most `timeout_s` or `ASK_S`. Returns False
+        on a timeout."""
         with self._using(handle) as subscription:
             return await subscription.wait(min(timeout_s, ASK_S))
 
@@ -169,7 +176,8 @@ class StreamReads(Operations):
 
     @contextmanager
     def _using(self, handle: int) -> Iterator[Subscription]:
-        """A subscription for one request. Raises `Unavailable` if it is closed."""
+        """Look up another node's subscription for one request, and free its spare memory
+        afterwards. Raises `Unavailable` if it is closed."""
         if (followed := self._followed.get(handle)) is None:
             raise Unavailable(
                 "The node has closed that stream; connect again with your cursor.",

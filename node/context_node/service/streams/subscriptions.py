@@ -1,17 +1,18 @@
 """Subscriptions to a context: replay from a cursor, then live events.
 
-The consumer pulls: a subscription stores only the last seq that it returned, and `next` reads the
-following messages from memory or the database. So a slow consumer costs no more than one read. A
-consumer with a memory budget calls `release` and `wait` whenever the subscription has no frames,
-and `next` once it has room for a read. Frames have the stubs of files, never their contents.
+The consumer pulls. A subscription stores only the last seq that it returned, and `next` reads on
+from there, so a slow consumer builds up no queue. A consumer with a memory budget calls `release`
+and `wait` whenever no frames are buffered, and `next` once it has room for a read. Frames contain
+placeholders for files, never their contents.
 
-Messages come in order of seq. One comes again whenever it is saved, and its live text in between
-comes as deltas. A slow consumer gets only its last revision. If a live consumer falls more than
-`lag_max` messages behind, one `gap` frame replaces them. A frame about the window comes after the
+Messages arrive in order of seq. A streaming message is resent whenever it is saved, with deltas for
+its text in between; a slow consumer gets only the latest revision. If a live consumer falls more
+than `lag_max` messages behind, one `gap` frame replaces them. A frame about the window follows the
 messages that caused it.
 
-A subscription follows the active branch. After a switch, and for a cursor on another branch, a
-`branch` frame names the consumer's last message that stays, and the others of the branch follow.
+A subscription follows the active branch. After a switch, or for a cursor on another branch, a
+`branch` frame names the last message that the consumer can keep, and the rest of the new branch
+follows.
 """
 
 import asyncio
@@ -42,16 +43,16 @@ from context_windows.messages.parts import encode_json
 
 MESSAGES_PER_PULL = 100
 REPEATED_BYTES_MAX = 32 << 10
-"""Size of a message above which its saves are sent as deltas."""
+"""A streaming message above this size is sent as a delta at each save, instead of in full."""
 
 BYTES_PER_PULL = 256 << 10
-"""Size at which a pull ends early. A subscription holds at most this much and one message more."""
+"""The most bytes that a subscription reads and buffers at a time, plus at most one message."""
 
 NOTICES_MAX = 64
-"""Maximum number of waiting frames about the window or the end of the context."""
+"""The most queued frames about compactions or the context's deletion."""
 
 PATCHED_MAX = 256
-"""Maximum number of messages whose `metadata` frames wait. The oldest frame is dropped."""
+"""The most queued `metadata` frames. Beyond this, the oldest is dropped."""
 
 
 class Subscription:
@@ -70,10 +71,12 @@ class Subscription:
         format: str,
         piece_of: Callable[[int], Piece | None],
     ) -> None:
-        """Begins with a replay of the messages after `cursor` (-1: after the head), or with the
-        message at the cursor if it has grown. `window_state` returns the window's state as JSON.
-        `format` is that of deltas, and `piece_of` returns the live text of a seq. Raises
-        `CursorAhead`."""
+        """Subscribe after the seq `cursor`, or after the newest message if it is -1. Raises
+        `CursorAhead`.
+
+        `window_state` returns the window's state as JSON, `format` is the format of deltas, and
+        `piece_of` returns a streaming message's unsaved text.
+        """
         meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
         self._replica = replica
         self._context_id, self._ordinal = context.id, context.ordinal
@@ -83,28 +86,29 @@ class Subscription:
         self._cold: tuple[int, int] | None = None
         """The next range to read, if it begins in the archive."""
         self._reading_upto = 0
-        """The last message of a read from the archive that is in progress."""
+        """The last seq of the archive read in progress; 0 if there is none."""
         self._revised: dict[int, None] = {}
-        """Messages of which the consumer has an earlier revision, or is about to get one."""
+        """The seqs of the messages to resend, because they have changed since they were read."""
         self._window_state = window_state
         self._frames = _MessageFrames(format, piece_of)
         self._has_only_piece = False
-        """Whether all that is due is live text of the message that the consumer got last."""
+        """Whether the only pending update is new unsaved text for the message that was sent
+        last."""
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
         self._patched: dict[int, bytes] = {}
-        """By seq, the newest metadata that the consumer may lack."""
+        """The changed metadata that still has to be sent, keyed by seq."""
         self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
-        """Erased messages that the consumer may have. One that connects again may have missed
-        their frames."""
+        """The seqs for which an `erased` frame is pending. It starts with all erasures up to the
+        cursor, because a reconnecting consumer may have missed them."""
         self._wake = asyncio.Event()
-        """Clear while no frame is due."""
+        """Set whenever there may be a frame to send."""
         self._wake.set()
         self._has_open = bool(meta.opened)
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = self._position > 0 and self._position not in meta.branch
-        """Whether a `branch` frame is due."""
+        """Whether the consumer still has to be told that the active branch has changed."""
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
@@ -128,6 +132,7 @@ class Subscription:
             if len(self._patched) > PATCHED_MAX:
                 del self._patched[next(iter(self._patched))]
         if event.kind == "message_erased":
+            # Buffered frames may contain the erased text (H8).
             self._unread()
             self._patched.pop(event.first_seq, None)
             self._erased.append(event.first_seq)
@@ -146,7 +151,7 @@ class Subscription:
         self._wake.set()
 
     def notify_piece(self, seq: int) -> None:
-        """Note that a draft has new live text."""
+        """Wake the consumer because the streaming message `seq` has new unsaved text."""
         if seq <= max(self._position, self._reading_upto):
             is_idle = self._has_only_piece or not self._wake.is_set()
             self._has_only_piece = is_idle and seq == self._frames.seq
@@ -154,7 +159,8 @@ class Subscription:
             self._wake.set()
 
     def next_live(self) -> Frame | None:
-        """A shortcut for `next`: the delta with new live text, if nothing else is due."""
+        """Return a delta with a streaming message's new text, if that is the only pending update.
+        This is a fast path for `next`."""
         is_sound = self._error is None and self._replica.failure is None
         frame = self._frames.live_delta() if self._has_only_piece and is_sound else None
         self._has_only_piece = False
@@ -164,24 +170,24 @@ class Subscription:
         return frame
 
     def _unread(self) -> None:
-        """Forget the messages that were read but not returned yet, and read them again."""
+        """Discard the buffered messages, so that they are read again."""
         while self._ready and self._ready[-1].event in ("message", "delta"):
             self._go_back_before(self._ready.pop().seq or 0)
         self._frames.forget()
 
     @property
     def has_frames(self) -> bool:
-        """Whether `next` returns a frame that is read already."""
+        """Whether any frames are buffered, so that `next` need not read."""
         return bool(self._ready)
 
     @property
     def held_bytes(self) -> int:
-        """The size of those frames, and of the message that the next delta is made from."""
+        """The size of the buffered frames, and of the message kept for computing the next delta."""
         return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
 
     def release(self, memory: StreamMemory) -> None:
-        """Without frames: hold only the message that the next delta needs, if `memory` has room
-        for it. Otherwise the next revision is sent whole."""
+        """Give memory back while no frames are buffered. The last message is kept for computing
+        deltas if `memory` has room; otherwise its next revision is sent whole."""
         is_needed = self._has_open or self._position < self._head
         if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
             self._frames.forget()
@@ -230,7 +236,8 @@ class Subscription:
         return self._ready.popleft() if self._ready else None
 
     def _go_back_before(self, seq: int) -> None:
-        """Send message `seq` again, if the consumer has it."""
+        """Rewind so that message `seq` and all later ones are sent again, if it was already
+        sent."""
         if self._position >= seq:
             self._position = self._tree.parent(seq)
 
@@ -270,7 +277,8 @@ class Subscription:
         return False
 
     def _send_again(self) -> bool:
-        """Read the messages that have grown, if the consumer has them. Returns whether it has."""
+        """Arrange to resend the messages that have changed since the consumer got them. Returns
+        whether any frames are now buffered."""
         revised, self._revised = self._revised, {}
         has, context = self._tree.branch(self._position), self._context()
         for seq in sorted(seq for seq in revised if seq in has):
@@ -297,6 +305,8 @@ class Subscription:
 
     def _pull(self, first: int, last: int) -> bool:
         upto = min(last, first + MESSAGES_PER_PULL - 1)
+        # Stop where the next notice belongs, so that it directly follows the messages that caused
+        # it.
         if self._notices:
             upto = min(upto, max(self._notices[0][0], first))
         if (context := self._context()) is None:
@@ -310,7 +320,7 @@ class Subscription:
         return True
 
     async def _read_cold(self, first: int, last: int) -> list[BodyRow]:
-        """The first messages of the range, up to `BYTES_PER_PULL` without their patches."""
+        """Read about `BYTES_PER_PULL` of the messages [first, last], which begin in the archive."""
         if (context := self._context()) is None:
             return []
         replica, ranges = self._replica, [(first, last)]
@@ -318,7 +328,8 @@ class Subscription:
         return list(with_patches(replica, context, rows))
 
     def _context(self) -> Context | None:
-        """None after a purge. The subscription does not keep the context in memory."""
+        """Look up the subscribed context, or return None after a purge. No reference is kept, so
+        that the context can be unloaded."""
         context = self._replica.context(self._context_id)
         return context if context is not None and context.ordinal == self._ordinal else None
 
@@ -327,7 +338,8 @@ class Subscription:
         return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
-        """Make frames of the rows that were read for the range up to `upto`."""
+        """Buffer frames for `rows`, and advance to the seq `upto`, or only as far as
+        `BYTES_PER_PULL` allows."""
         size = 0
         for seq, body in rows:
             self._ready.append(self._frames.frame(seq, body))
@@ -373,20 +385,21 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
 
 
 class _MessageFrames:
-    """Makes the frames of one stream's messages. `message` frames have stored messages. `delta`
-    frames describe the changes of a message as `shown` in `format`.
+    """Encodes a stream's messages as frames: a whole stored `message`, or a `delta` in `format`.
 
-    Invariant: a delta describes the data of the stream's last `message` frame, after the deltas
-    since. It has no stub, because only whole messages get their files."""
+    Invariant: a delta applies to the last `message` frame plus the deltas since. It never contains
+    a file placeholder, because only whole messages get their files inlined.
+    """
 
     def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:
         self._format, self._piece_of = format, piece_of
         self.seq = 0
-        """The message of the last frame; 0 if the next frame must be a whole message."""
+        """The seq of the last message sent; 0 if the next frame must be a whole message."""
         self._body = b""
-        """That message as it is stored."""
+        """The stored JSON of the last message sent."""
         self._decoded: _Decoded | None = None
-        """The same with its live text, as the consumer has it. It is decoded when it grows."""
+        """The last message as the consumer has it, including unsaved text. It is decoded only when
+        needed."""
 
     @property
     def size_bytes(self) -> int:
@@ -402,7 +415,8 @@ class _MessageFrames:
         self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """The next frame of the stream, for this revision of a message and its live text."""
+        """Return the frame for a message and its unsaved text: a delta if possible, or else the
+        whole message."""
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:
             self.seq, self._body, self._decoded = seq, body, None
@@ -413,7 +427,8 @@ class _MessageFrames:
         return Frame("message", seq, encode_json(message) if message else body)
 
     def live_delta(self) -> Frame | None:
-        """The delta with the new live text of the last message; None if it must be sent whole."""
+        """Return a delta with the last message's new unsaved text, or None if the message must be
+        sent whole."""
         if not self.seq:
             return None
         old = self._last()
@@ -449,15 +464,15 @@ class _MessageFrames:
 
 
 class _Decoded(NamedTuple):
-    """A message in its stored form, and as `shown` in the format of a stream."""
+    """A decoded message, both in its stored form and converted to the stream's format."""
 
     message: dict[str, Any]
     shown: dict[str, Any]
 
 
 def shown(stored: dict[str, Any], format: str) -> dict[str, Any]:
-    """A stored message as JSON. In the format of an SDK: `{"seq", "messages"}`, with `revision` if
-    the message has grown, `live`, `erased` and `hidden`."""
+    """Convert a stored message to a stream's format. For an SDK's format, the result is `{"seq",
+    "messages"}`, plus `revision`, `live`, `erased` and `hidden` where they are set."""
     if format == formats.PARTS:
         return stored
     position: dict[str, Any] = {
@@ -469,7 +484,8 @@ def shown(stored: dict[str, Any], format: str) -> dict[str, Any]:
 
 
 def _first_position(replica: Replica, context: Context, cursor: int) -> int:
-    """The seq after which a replay begins."""
+    """Return the seq after which to start the replay. It is before `cursor` if the client may hold
+    an outdated revision of a streamed message."""
     meta = context.meta
     if cursor > meta.last_seq:
         raise CursorAhead(
@@ -497,7 +513,8 @@ def _first_position(replica: Replica, context: Context, cursor: int) -> int:
 
 
 def _changes(old: Any, new: Any, path: tuple[str | int, ...]) -> list[dict[str, Any]]:
-    """What makes `old` into `new`: `text` for the end of a string, or a new `value`."""
+    """Diff two JSON values. Each change has a `path`, and either `text` to append or a new
+    `value`."""
     if type(old) is type(new):
         if old == new:
             return []

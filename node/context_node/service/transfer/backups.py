@@ -62,15 +62,15 @@ from context_node.storage.errors import StorageError
 from context_windows.compaction.revisions import OLDEST_REVISION
 
 PAUSE_FACTOR = 2.0
-"""The pause after a page, as a multiple of the time that the page took."""
+"""The pause after reading a page of a backup, as a multiple of the time that the read took."""
 
 PAUSE_S_MAX = 0.25
 
 SHARDS_AT_ONCE = 32
 
 PURGED_AT_ONCE = 25
-"""Number of repeated erasures that one call proposes together. A replica applies the committed ones
-of all calls in one step."""
+"""How many purges are proposed together when a restore reapplies erasures. It is small because a
+replica applies all committed purges without a break."""
 
 REMOVED_AT_ONCE = 100
 """Number of contexts that one call removes from each shard, to cancel a restore."""
@@ -91,7 +91,8 @@ class Backups(Operations):
     histories: HistoryReader
     files: Files
     worker: Worker
-    """Checkpoints the state databases, and may read them."""
+    """The thread that checkpoints the state databases. Backups read on it too, so the two never
+    overlap."""
     cluster_id: Callable[[], str]
     level: Callable[[], int]
     """Returns the cluster's feature level."""
@@ -100,7 +101,8 @@ class Backups(Operations):
     _next_page_at_s: float = 0.0
 
     async def backup_origin(self) -> Origin:
-        """What a backup says about this cluster. Raises `Unavailable`."""
+        """Describe this cluster for a new backup: its id, shard count, time and versions. Raises
+        `Unavailable`."""
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
         restored = await self.shard_origin(0)
         # Until an upgrade is finalized, the previous release can restore the backup too.
@@ -109,7 +111,8 @@ class Backups(Operations):
 
     @read(On.SHARD_REPLICA)
     async def shard_origin(self, shard: int) -> Restored | None:
-        """The complete restore with which a shard began."""
+        """Return which cluster a shard was restored from, or None if it has no completed
+        restore."""
         replica = await self.shards.current(shard)
         progress = replica.machine.restore
         if progress.is_running or not progress.backup:
@@ -121,8 +124,9 @@ class Backups(Operations):
 
     @read(On.SHARD_REPLICA)
     async def backup_page(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
-        """`BackupInput.ask`. Raises `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the
-        query does not fit the data."""
+        """Read one page of a shard's data for a backup, at log index `index_min` or later. Raises
+        `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the query does not fit the
+        data."""
         replica = self.shards.replica(shard)
         if index_min is None or replica.flusher.stored_index < index_min:
             await replica.read_barrier()
@@ -201,12 +205,12 @@ class Backups(Operations):
             return result
 
     async def get_restore(self) -> ClusterRestore:
-        """The newest restore of each shard."""
+        """Return the progress of the latest restore in each shard."""
         return ClusterRestore(await self._on_all_shards(self.shard_restore))
 
     async def begin_restore(self, backup: str, policies: list[PolicyRecord]) -> ClusterRestore:
-        """Close all shards to clients and add the backup's policies, or find that this was done.
-        Raises `Unprocessable`, with nothing changed, if the cluster has other contexts."""
+        """Start a restore: close all shards to clients, and add the backup's policies. Idempotent.
+        Raises `Unprocessable`, with nothing changed, if the cluster already has other contexts."""
         await self._check_policies(policies)
         found = await self.get_restore()
         check_can_restore(found, backup)
@@ -222,8 +226,9 @@ class Backups(Operations):
         return await self._add_policies(backup, policies)
 
     async def cancel_restore(self, actor: Actor) -> ClusterRestore:
-        """Undo a part of a restore that is not complete: remove its contexts, and then open the
-        shards. Call it until no shard `is_running`. Its policies and audit events stay."""
+        """Cancel an unfinished restore, removing one batch of its contexts for each call and
+        finally reopening the shards. Repeat until no shard `is_running`. Restored policies and
+        audit events stay."""
         found = await self.get_restore()
         if not any(one.is_running for one in found.shards):
             return found
@@ -235,7 +240,8 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def cancel_shard(self, shard: int) -> None:
-        """Close a shard that has begun or ended a restore, for `remove_restored`."""
+        """Mark a shard's restore as cancelled, and keep clients out while its contexts are
+        removed."""
         replica = await stored_replica(self.shards, shard)
         if replica.machine.restore.backup not in ("", CANCELLED):
             accepted(await replica.propose(BeginRestore(self.now_ms(), CANCELLED, 0)))
@@ -267,8 +273,9 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def restore_part(self, shard: int, part: LoadPart) -> None:
-        """Store the next part; an earlier one has no effect. Raises `Unprocessable` for invalid
-        rows, a gap, or a restore that has not begun."""
+        """Store the next part of a backup in a shard. An empty part ends the restore, and a
+        repeated part is ignored. Raises `Unprocessable` for invalid rows, a missing part, or a
+        restore that has not begun."""
         replica = await self.shards.current(shard)
         if not is_restoring(replica.machine.restore, part.name):
             return
@@ -282,9 +289,12 @@ class Backups(Operations):
     async def repeat_erasures(
         self, shard: int, backup: str, erasures: list[tuple[str, int]], actor: Actor
     ) -> None:
-        """Erase restored data while the shard is still closed to clients: (id, seq) of messages, or
-        with seq 0 of contexts. All shards must have their rows. Raises `Unprocessable` if the
-        restore has not begun."""
+        """Reapply erasures to restored data, while the shard is still closed to clients. Each is
+        (context id, seq), where seq 0 purges the context.
+
+        All shards must already have their rows. Raises `Unprocessable` if the restore has not
+        begun.
+        """
         replica = await stored_replica(self.shards, shard)
         progress = replica.machine.restore
         is_restoring(progress, backup)
@@ -304,20 +314,21 @@ class Backups(Operations):
     async def restore_events(
         self, shard: int, backup: str, total: int, skipped: int, events: list[AuditEvent]
     ) -> None:
-        """Propose `RestoreEvents` to a shard or the system group. Raises `Unprocessable` if the
-        restore has not begun."""
+        """Restore a batch of audit events to a shard or the system group. Raises `Unprocessable` if
+        the restore has not begun."""
         replica = await self.shards.current(shard)
         is_restoring(replica.machine.restore, backup)
         accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))
 
     @read(On.SHARD_REPLICA)
     async def shard_restore(self, shard: int) -> ShardRestore:
-        """The newest restore of one shard."""
+        """Return the progress of the latest restore in one shard."""
         return _describe(await stored_replica(self.shards, shard))
 
     @write(On.SHARD_LEADER)
     async def close_shard(self, shard: int, backup: str) -> None:
-        """Begin the restore of one shard. Raises `Unprocessable` as `begin_restore`."""
+        """Close a shard to clients, to begin its restore. Raises `Unprocessable` if it already has
+        other contexts."""
         replica = await stored_replica(self.shards, shard)
         check_can_restore(ClusterRestore([_describe(replica)]), backup)
         if replica.machine.restore.backup != backup:
@@ -328,12 +339,13 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def reopen_shard(self, shard: int, backup: str) -> None:
-        """Undo `close_shard`, unless the shard has a part."""
+        """Reopen a shard that was closed for a restore, unless it has already received data."""
         await self.shards.replica(shard).propose(EndRestore(self.now_ms(), backup, 0, True))
 
     @write(On.SYSTEM_LEADER)
     async def restore_policies(self, backup: str, records: list[PolicyRecord]) -> list[str]:
-        """Add the policies of a backup. Returns the names of those that keep other settings."""
+        """Add a backup's policies. Returns the names of those that already exist with different
+        settings, which are left unchanged."""
         system = await self.shards.current(SYSTEM_SHARD)
         policies = system.machine.policies
         async with self._restoring_policies:
@@ -356,7 +368,8 @@ class Backups(Operations):
             await check_countable(record.preamble, self.policies.defaults.tokenizer)
 
     async def _on_all_shards(self, call: Callable[[int], Awaitable[Result]]) -> list[Result]:
-        """The results by shard. Raises the first error after the calls of its round have ended."""
+        """Run `call` for every shard in concurrent batches, and return the results in order. An
+        error is raised once its batch has finished."""
         results: list[Result] = []
         for first in range(0, self.shards.count, SHARDS_AT_ONCE):
             shards = range(first, min(first + SHARDS_AT_ONCE, self.shards.count))
@@ -365,7 +378,8 @@ class Backups(Operations):
 
 
 def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord], bool]]:
-    """The policies for each log entry, and whether it is the last."""
+    """Split policies into batches for one log entry each. Yields each batch, and whether it is the
+    last."""
     start = size_bytes = 0
     for end, record in enumerate(records, 1):
         size_bytes += record.size_bytes
@@ -376,7 +390,7 @@ def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord
 
 
 def _time_if_ahead(backup: str, now_ms: int) -> int:
-    """The time in the id of a restore, if that is in the future; else 0."""
+    """Return the start time encoded in a backup's id if it is in the future, and otherwise 0."""
     with suppress(ValueError):
         if (started_ms := catalog.started_by_ms(backup)) > now_ms + SKEW_MS:
             return started_ms

@@ -1,11 +1,11 @@
 """Creates forks: contexts that begin with a copy of one branch of another context.
 
-The node that is asked reads the source in slices, and loads them into the shard of the fork. The
-fork becomes visible with its last slice.
+The node that gets the request reads the source in batches, and uploads them to the fork's shard.
+The fork becomes visible only when it is complete.
 
-Invariant: a fork lacks the text that an erasure has removed from its source, or it was complete
-before the erasure listed the forks (H8). Its load names the source from the first slice on, so that
-the erasure cancels it. After the last slice the source is asked whether it has had an erasure.
+Invariant: either a fork lacks the text that was erased from its source, or it was complete before
+the erasure listed the forks (H8). To ensure this, the upload names its source so that an erasure
+can cancel it, and the source is checked for new erasures after the last batch.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -74,24 +74,26 @@ from context_windows.window.ranges import Range, without
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
-"""A slice ends at this size, or with this many messages or past windows."""
+"""The most messages or past windows that are copied to a fork in one batch."""
 
 
 class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
-    """Where a fork leaves its source."""
+    """The message at which a fork splits off, and the source's state when the copy began."""
 
     incarnation: int
     erasures: int
-    """Both of the source. If they change, the slices that were read are void."""
+    """The source's number of erasures. If it changes, the copy must start over."""
     seq: int
     version: int
-    """The fork has the source's windows up to here."""
+    """The last version of the source whose window the fork inherits."""
     withheld_seq: int = 0
-    """The fork's `Sharing.withheld_seq`. If the source withholds more, the copy begins again."""
+    """The seq up to which other chats may not recall the fork's messages. If the source raises it,
+    the copy starts over."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
-    """All that a fork has besides its sealed messages, files and past windows."""
+    """A new fork's record, settings and first window. Its finished messages, files and past windows
+    are copied separately."""
 
     point: ForkPoint
     meta: ContextMeta
@@ -99,12 +101,12 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     rewrites: tuple[Rewrite, ...]
     base_version: int
     too_old: tuple[Range, ...]
-    """Both as in `NewHead`."""
+    """The seq ranges of messages that were too old to be loaded into the fork's first window."""
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
     opened: dict[int, CopiedMessage]
-    """By seq, the source's open messages as the window has them. They may grow during the copy. In
-    the fork they are sealed."""
+    """A snapshot of the source's streaming messages, keyed by seq, because they may grow during the
+    copy. In the fork they are closed."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -162,7 +164,8 @@ class Forks(Operations):
         name: str,
         on_progress: Callable[[], None],
     ) -> tuple[int, Completion]:
-        """Load all rows. Returns the number of parts, and what completes the fork."""
+        """Copy all of a fork's rows to its shard. Returns the number of parts sent, and the final
+        record for `finish_load`."""
         meta, copy, parts = plan.meta, ContextCopy(), 0
         start = Upload(fork_id, source_id=source_id)
         try:
@@ -186,7 +189,8 @@ class Forks(Operations):
     async def _batches(
         self, source_id: str, plan: ForkPlan, copy: ContextCopy
     ) -> AsyncIterator[RowBatch]:
-        """The rows of a fork, in at least one batch."""
+        """Yield a fork's messages, past windows and files in batches. There is always at least one
+        batch."""
         point, version = plan.point, 0
         while version <= point.version or copy.last_seq < point.seq:
             rows = await self.fork_messages(source_id, point, copy.last_seq + 1)
@@ -222,7 +226,8 @@ class Forks(Operations):
 
     @read(On.SHARD_REPLICA)
     async def plan_fork(self, source_id: str, request: Fork) -> ForkPlan:
-        """The record of a fork, with the window that the source had at the fork's message."""
+        """Prepare a fork's record, with the window that the source had at the message where it is
+        forked."""
         replica, source = await find_with_memory(self.shards, source_id)
         old = replica.machine.live_meta(source).copy()
         seq = old.head_seq if request.seq is None else request.seq
@@ -276,7 +281,8 @@ class Forks(Operations):
     async def fork_messages(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[CopiedMessage]:
-        """The next slice of a fork's messages. Raises `Stale` if the source has had an erasure."""
+        """Read the next batch of messages for a fork, from seq `first`. Raises `Stale` if the
+        source has had an erasure since the copy began."""
         replica, source = await find_context(self.shards, source_id)
         branch, last = source.meta.tree.branch(point.seq), min(point.seq, first + SLICE_ROWS - 1)
         histories, rows, size = self.loader.histories, list[StoredMessage](), 0
@@ -284,6 +290,8 @@ class Forks(Operations):
             high = min(last, first + ROWS_PER_QUERY - 1)
             for row in await histories.stored_messages(replica, source, [(first, high)]):
                 if size < SLICE_BYTES:
+                    # Messages of other branches become placeholders, so that the fork keeps the
+                    # source's seqs.
                     rows.append(row if row.seq in branch else omitted(row))
                     size += len(rows[-1].body)
             first = high + 1
@@ -298,8 +306,8 @@ class Forks(Operations):
     async def fork_rewrites(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[tuple[int, bytes]]:
-        """The next slice of a fork's past windows, as (version, record). Those of other branches
-        become unknown, because their summaries have text that the fork must not get."""
+        """Read the next batch of past windows for a fork, as (version, record). Windows of other
+        branches are blanked, because their summaries have text that the fork must not get."""
         replica, _ = await find_context(self.shards, source_id)
         await replica.flusher.stored()
         source = _unchanged(replica, source_id, point)
@@ -320,7 +328,8 @@ _UNKNOWN = encode_rewrite(RewriteRecord(-1, []))
 
 
 def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
-    """The source. Raises `ContextNotFound` after a purge, and `Stale` after an erasure."""
+    """Return a fork's source context. Raises `ContextNotFound` if it was purged since the copy
+    began, and `Stale` if anything in it was erased or forgotten."""
     source = replica.context(source_id)
     if source is None or source.meta.incarnation != point.incarnation:
         raise not_found(source_id)
@@ -334,8 +343,8 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
 def _open_messages(
     replica: Replica, source: Context, old: ContextMeta, branch: Branch
 ) -> dict[int, CopiedMessage]:
-    """By seq, the messages of a branch that were open when the source had the record `old`. Raises
-    `Stale` if one has been saved since."""
+    """Copy the branch's messages that were still streaming in the snapshot `old`, keyed by seq.
+    Raises `Stale` if one has been saved again since."""
     found = {}
     for then in (each for each in old.opened if each.seq in branch):
         now = source.meta.open_message(then.seq)
@@ -348,8 +357,10 @@ def _open_messages(
 
 
 def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
-    """The record of a fork. The end of its load gives it its times and its first window."""
-    # Its messages may have been replaced after later ones came.
+    """Derive a fork's record from its source's. The timestamps and the window are set when the copy
+    is complete."""
+    # If a message was saved again after later ones had arrived, its version may be beyond the fork
+    # point's.
     version = 1 + (old.version if old.history.overlapped_seq else point.version)
     branch = old.tree.branch(point.seq)
     meta = meta_upto(replace(old, version=version - 1), point.seq, point.seq)
@@ -360,7 +371,7 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
     meta.sharing = Sharing(received_seq=old.sharing.received_seq, withheld_seq=point.withheld_seq)
     history, window = meta.history, meta.window
     history.prompt_seq, history.usage = prompt_seq, ()
-    # No archive has had the text of its copies.
+    # The fork's archive never had the erased text, so there is nothing to erase there.
     history.erasures = tuple(replace(e, revision=0) for e in history.erasures if e.seq in branch)
     history.provider_summaries = tuple(seq for seq in history.provider_summaries if seq in branch)
     window.run, window.unsummarized = None, ()
@@ -370,7 +381,8 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
 
 
 def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max: int) -> bytes:
-    """Raises `TooLarge`."""
+    """Encode a fork's metadata, adding where it was forked from. Raises `TooLarge` above
+    `bytes_max`."""
     metadata = encode_json({**given, FORKED_FROM: source_id, FORKED_AT_SEQ: seq})
     if len(metadata) > bytes_max:
         raise TooLarge(
@@ -385,8 +397,9 @@ def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max
 def _own_rewrites(
     rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
 ) -> tuple[Rewrite, ...]:
-    """The rewrites of a fork's first window: those of the source's, and one from `changed_seq` on.
-    None reaches the later messages of the fork, whose seqs the source may have used too."""
+    """Return the seq ranges that count as rewritten in a fork's first window: the source's, plus
+    everything from `changed_seq` on. They are clipped at the fork point, because later seqs mean
+    different messages in the fork."""
     if changed_seq is not None:
         rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
     return tuple(
@@ -396,8 +409,8 @@ def _own_rewrites(
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
-    """The extents for a fork's first `version`. The fork lacks the rewrites from `lacks_from` on,
-    so its own record stores the summaries that they made."""
+    """Make a fork's first window, at `version`, store the text of the summaries made from version
+    `lacks_from` on. The fork does not inherit the records that hold that text."""
     return [
         replace(extent, origin=(version, position))
         if isinstance(extent, WithBody) and extent.origin[0] >= lacks_from

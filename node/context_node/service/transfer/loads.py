@@ -1,13 +1,11 @@
-"""Loads contexts into a shard: the one way in for backups, the archive and forks.
+"""Bulk-loads whole contexts into a shard, for forks and for restores from a backup or the archive.
 
     await loads.load_rows(shard, LoadPart(name, 1, [batch]), Upload(context_id))
     view = await loads.finish_load(context_id, name, 1, completion)
 
-Everything is validated before it is proposed (S1). `contexts.apply.loads` has the rules.
-
-People can change a backup or an archive, so their rows are not trusted. The shard's leader
-validates them, and changes their records for the shard. A context that passes has all its messages,
-and every replica can load it.
+Backups and archives can be edited, so their rows are not trusted. The shard's leader validates
+everything before proposing it (S1), and adapts the records to the shard. A context that passes has
+all its messages, and every replica can load it. `state.apply.loads` applies the commands.
 """
 
 from dataclasses import dataclass
@@ -68,27 +66,28 @@ STEP_MESSAGES = 100
 
 
 class _LoadChecker:
-    """Checks what comes next in a load. The shard's database must have all earlier parts."""
+    """Validates the next rows of a restore or a fork. All earlier parts must be in the shard's
+    database."""
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
         """The newest time at which one of the checked contexts was written."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
-        """The contexts' own ones, each with its tokenizer."""
+        """The instructions and tools of the checked contexts, each with its tokenizer."""
         self._replica = replica
         self._store = replica.store
         self._shards = shards
         self._load = replace(load, chunks=dict(load.chunks))
-        """As it will be after the batches that were checked."""
+        """A copy of the upload's progress, advanced past the batches checked so far."""
         self._batches: list[RowBatch] = []
-        """Those of them that belong to the present context."""
+        """The batches seen so far for the context that is being checked."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
         self._ids: set[str] = set()
         self._messages_bytes = 0
 
     async def check(self, batches: list[RowBatch]) -> list[RowBatch]:
-        """The batches as the shard stores them. Raises `Unprocessable`."""
+        """Validate the batches, and return them adapted to this shard. Raises `Unprocessable`."""
         checked: list[RowBatch] = []
         for batch in batches:
             try:
@@ -142,7 +141,8 @@ class _LoadChecker:
             self._chunks.setdefault((digest, number), data)
 
     async def _ended(self, end: ContextEnd) -> ContextEnd:
-        """The end as the shard stores it."""
+        """Validate a context's final record against its rows, and return it adapted to this
+        shard."""
         _require(shard_for(end.id, self._shards) == self._replica.shard, "it is of another shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
             is_new = end.id not in self._ids and self._store.context_by_id(end.id) is None
@@ -161,7 +161,8 @@ class _LoadChecker:
         return as_loaded(end, self._replica.machine.restore.incarnation_base)
 
     async def _check_files(self, end: ContextEnd) -> None:
-        """Check the contents as the shard will have them: of two equal chunks the first stays."""
+        """Check that a context's files are complete and match their digests. Chunks that the shard
+        already has take precedence, as they will when the command is applied."""
         for digest, file in end.files:
             count, hashed = chunk_count(file.size_bytes), sha256()
             _require(bool(file.seqs), "a file has no message")
@@ -190,7 +191,8 @@ class _LoadChecker:
             )
 
     async def _check_window(self, window: WindowRecord) -> None:
-        """Unchanged messages are checked already."""
+        """Validate a window's summaries and edited messages. Its unchanged messages were checked
+        with the history."""
         others = [extent for extent in window.extents if type(extent) is not Unchanged]
         for start in range(0, len(others), STEP_MESSAGES):
             some = others[start : start + STEP_MESSAGES]
@@ -210,8 +212,8 @@ class _LoadChecker:
 
 @dataclass(kw_only=True, eq=False)
 class Loads(Operations):
-    """The operations that load rows. They raise `Unprocessable` for invalid rows, `ContextExists`,
-    and `Stale` if the load has ended."""
+    """The operations that bulk-load contexts for restores and forks. They raise `Unprocessable` for
+    invalid rows, `ContextExists`, and `Stale` if the upload was ended."""
 
     @write(On.SHARD_LEADER)
     async def restore_context(
@@ -234,8 +236,8 @@ class Loads(Operations):
 
     @write(On.SHARD_LEADER)
     async def load_rows(self, shard: int, part: LoadPart, start: Upload | None) -> None:
-        """Store the next part of a load; an earlier one has no effect. `start` is as in
-        `LoadRows`."""
+        """Validate and store the next part of a restore or a fork. A repeated part is ignored.
+        `start` describes the upload to begin if this is its first part."""
         await reserve_memory(_unpacked_size(part))
         await take_turn()
         replica = await stored_replica(self.shards, shard)
@@ -266,7 +268,8 @@ class Loads(Operations):
         key: KeyUse | None = None,
         too_old: tuple[Range, ...] = (),
     ) -> ContextView:
-        """Create the context whose rows are loaded; see `FinishLoad`."""
+        """Validate a context's final record, and make the context visible once all its rows are
+        uploaded."""
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
         if (load := replica.machine.uploads.get(name.encode())) is None:
             raise Stale(INTERRUPTED, retry_after_s=1)
@@ -299,8 +302,9 @@ class Loads(Operations):
     async def _count(
         self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
-        """Raises `Unprocessable` unless the shard can follow the settings of these contexts. The
-        policy of a fork exists, but may still be on its way to this shard."""
+        """Check that the loaded contexts' tokenizers and policies exist, and count those policies'
+        tokens. Raises `Unprocessable`. A fork's policy may be missing, because it may not have been
+        copied to this shard yet."""
         for preamble, tokenizer in checker.preambles:
             await check_countable(preamble, tokenizer)
         for ref, tokenizer in {(one.policy.ref, one.tokenizer) for one in checker.configs}:
@@ -314,7 +318,8 @@ class Loads(Operations):
 
 
 async def check_countable(preamble: Preamble, tokenizer: str) -> None:
-    """Raises `Unprocessable` unless this version has the tokenizer and can count the preamble."""
+    """Raise `Unprocessable` unless this release has the tokenizer, and can count the given
+    instructions and tools."""
     if tokenizer not in tokens.TOKENIZERS:
         raise Unprocessable(f"This version has no tokenizer {tokenizer!r}.", field="tokenizer")
     try:
@@ -324,7 +329,8 @@ async def check_countable(preamble: Preamble, tokenizer: str) -> None:
 
 
 def _unpacked_size(part: LoadPart) -> int:
-    """The size of a part's messages; 0 if one is damaged, which its check reports."""
+    """Return the decompressed size of a part's messages, or 0 if one is damaged. Validation reports
+    that later."""
     try:
         return sum(unpacked_bytes(packed) for batch in part.batches for packed in batch.messages)
     except zstandard.ZstdError:

@@ -1,2 +1,2 @@
-"""Reads and renders windows, present and past, loads old messages back into them, and withdraws
-their quotes of other contexts."""
+"""Reads and renders current and past windows, loads old messages back into them, and removes their
+quotes of content that other contexts have deleted."""

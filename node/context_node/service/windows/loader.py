@@ -1,12 +1,12 @@
-"""Reads old messages for a window: the one way from the history back to the model.
+"""Loads old messages from the history, so that they can return to a window.
 
-A rebuild, a refill, a pin, a late tool result, an erasure, a switch of the branch and a fork all
-return messages to a window. They get them here: from memory, the database or the archive, without
-what was erased, and counted for the context's present model (W1, H8). Their commands carry a
-`window_basis` from before the read.
+Rebuilds, changed settings, pins, late tool results, erasures, branch switches and forks all need
+this. The messages come from memory, the database or the archive, without erased content, and are
+counted for the context's current model (W1, H8). The caller takes a `window_basis` before loading,
+so that its command is rejected if the window is rewritten in between.
 
-The history keeps the counts that a message got at its append. They are those of another model if
-its seq is at most `HistoryMeta.recounted_seq`.
+The history keeps the token counts from the time of each append. Up to `HistoryMeta.recounted_seq`,
+those counts belong to an earlier model.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -54,19 +54,20 @@ from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
-"""Size of the messages on each side of a message at which the search for its unit ends."""
+"""How many bytes to search on each side of a message for its matching tool calls and results."""
 
 
 REPLAYED_HERE_MAX = 50
-"""Number of messages above which a thread compacts a refill. Each may cause a compaction."""
+"""The most messages whose compactions are replayed on the event loop. More go to a thread, because
+each message may cause a compaction."""
 
 Recounter = Callable[[Sequence[Item], str, str, bytes], Awaitable[tuple[Recount, ...]]]
-"""Counts items for a tokenizer, a model and its tools."""
+"""A function that counts the tokens of window items, given a tokenizer, a model and the tools."""
 
 
 class WindowLoader:
-    """Reads for the contexts on one node. Methods raise `ArchiveUnavailable`, and
-    `ContextNotFound` after a purge, unless they say otherwise."""
+    """Loads old messages for the windows on one node. Unless noted, methods raise
+    `ArchiveUnavailable`, or `ContextNotFound` if the context is purged during the read."""
 
     def __init__(self, histories: HistoryReader, recount: Recounter, rules: Rules) -> None:
         self.histories = histories
@@ -76,7 +77,7 @@ class WindowLoader:
     async def newest(
         self, replica: Replica, context: Context, branch: Branch
     ) -> list[StoredMessage]:
-        """The newest of these messages, ascending: enough to fill a window."""
+        """Return enough of a branch's newest messages to fill a window, oldest first."""
         messages: list[StoredMessage] = []
         tokens = size = 0
         end = branch.head + 1
@@ -97,7 +98,8 @@ class WindowLoader:
     async def unit(
         self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
     ) -> tuple[StoredMessage, ...]:
-        """`find_unit` on a branch."""
+        """Return message `seq` with the tool calls and results on `branch` that must stay with
+        it."""
         near = Branch(branch.around(seq, UNIT_REACH))
         around: list[StoredMessage] = []
         for is_before in (True, False):
@@ -115,7 +117,7 @@ class WindowLoader:
         return tuple(await self._counted(replica, context, find_unit(around, seq, call_id)))
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Message `seq`, and the messages that have nothing but results of its calls."""
+        """Return `seq` and the seqs of the messages that contain only results of its tool calls."""
         meta = context.meta
         (row,) = await self.histories.stored_messages(replica, context, [(seq, seq)])
         if not (ids := {each.call_id for each in recent_info(row.info).parts if opens_call(each)}):
@@ -129,8 +131,9 @@ class WindowLoader:
         ]
 
     async def with_late_answers(self, replica: Replica, context: Context, seq: int) -> int:
-        """Message `seq`, or the last of the late answers that directly follow it in the history.
-        They stand before it in the window, so whatever answers it needs them."""
+        """Advance `seq` past any late answers: answers to an earlier question that were appended
+        directly after message `seq`. The window shows them before that message, so a branch that
+        continues from it must include them."""
         meta, last = context.meta, seq
         while 0 < last < meta.last_seq and meta.tree.parent(last + 1) == last:
             (row,) = await self.histories.stored_messages(replica, context, [(last + 1, last + 1)])
@@ -144,10 +147,11 @@ class WindowLoader:
     async def calls(
         self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
     ) -> tuple[FoundCall, ...]:
-        """The units of calls that left the window, for their late results.
+        """Load tool calls that have left the window, with their related messages, because their
+        results have now arrived.
 
         Searches the newest `CALL_REACH` messages of the branch. A call that is not found there, or
-        only in an archive that cannot be read, has an empty unit: an append never fails because of
+        only in an unreadable archive, comes back without messages: an append never fails because of
         the archive.
         """
         await reserve_memory(context.meta.history.size_bytes)
@@ -165,11 +169,12 @@ class WindowLoader:
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
-        """What a command needs to make message `seq` the head: the window that the context had
-        there, with its pins and token counts up to date. docs/design/windows.md has the
-        reasons."""
+        """Prepare a switch to the branch that ends at message `seq`. The result holds the window
+        that the context had there, with current pins and token counts. See
+        docs/design/windows.md."""
         if seq != context.meta.head_seq:
             await replica.load_window(context.id)
+        # Checked again, because the head may have moved during the load.
         if seq == context.meta.head_seq:
             return NewHead(seq)
         return await self.window_at(replica, context, replica.machine.live_meta(context), seq)
@@ -182,9 +187,12 @@ class WindowLoader:
         seq: int,
         changed: Preamble | None = None,
     ) -> NewHead:
-        """As `new_head`, for any message, for the settings of `meta`, and without what it hides.
-        If these are new settings, `changed` is the context's own preamble with them. The caller
-        awaits `Replica.load_window` first."""
+        """Build the window that ends at message `seq`, under the settings of `meta` and without its
+        hidden messages.
+
+        If the settings are being changed, pass the context's new instructions and tools as
+        `changed`. Await `Replica.load_window` first.
+        """
         past, config = PastWindows(self.histories, replica, context), meta.config
         rules = replica.rules_in_force(self._rules)
         plan = replica.machine.build_plan(config, messages_budget(meta), rules)
@@ -196,6 +204,7 @@ class WindowLoader:
         window = await past.at_message(meta, seq, held, present, wanted)
         extents, changes = window.extents, [window.changed_seq]
         branch = meta.visible(seq, window.prompt_seq)
+        # Pins belong to messages, so the current pins replace those of the earlier window.
         pins = {each for each in (*meta.tree.pins, *pinned_seqs(present)) if each in branch}
         rows = {row.seq: row for row in window.messages}
         if pins != pinned_seqs(extents):
@@ -238,7 +247,8 @@ class WindowLoader:
         extents: list[Extent],
         rows: Iterable[StoredMessage],
     ) -> list[Extent]:
-        """An earlier window with the counts of `recounts`. `rows` are its messages."""
+        """Update the token counts in a past window's stored layout (`extents`) for the current
+        model. `rows` are the window's messages."""
         if not meta.history.recounted_seq:
             return extents
         items = await _items_at(extents, {row.seq: row for row in rows})
@@ -249,8 +259,8 @@ class WindowLoader:
     async def recounts(
         self, meta: ContextMeta, tools: bytes, items: Iterable[Item]
     ) -> tuple[Recount, ...]:
-        """New counts for those of the items that another model may have counted. They are for the
-        model of `meta`, and for the `tools_in_force`."""
+        """Recount the items whose token counts may come from an earlier model, using the model in
+        `meta` and the given tool definitions."""
         old = [
             item
             for item in items
@@ -272,7 +282,7 @@ class WindowLoader:
 
 
 def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
-    """By seq, the `whole_messages` of a window that a branch has."""
+    """Return the window's complete messages that are on `branch`, as stored rows keyed by seq."""
     return {
         at: StoredMessage(at, body, encode_info(info))
         for at, (body, info) in whole_messages(items).items()
@@ -281,7 +291,8 @@ def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage
 
 
 async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
-    """The items of a window, from its extents and its messages by seq."""
+    """Rebuild a window's items from its stored layout (`extents`) and its messages, keyed by
+    seq."""
 
     def restore() -> list[Item]:
         messages = {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
@@ -293,8 +304,12 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """The window that these items form if a compaction follows each of their appends, the messages
-    that leave it, and the skipped ones among those. None if it has them all as they are."""
+    """Replay the appends of these items, compacting after each as `plan` requires.
+
+    Returns the resulting window's layout, the seq ranges that left it, and the subset of those that
+    was skipped. Returns None if compaction changes nothing.
+    """
+    # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]
     batched = {seq for (seq, version), (_, after) in pairwise(versions) if version == after}
     fitting = Fitting(Window(items), plan, batched=batched)
@@ -305,7 +320,7 @@ def _replayed(
 
 
 def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
-    """The items with exactly these messages pinned. A pin belongs to a message, on any branch."""
+    """Return the items with exactly the messages in `pins` pinned."""
     return [
         edited(item, pinned=not item.pinned)
         if type(item) is MessageItem and item.pinned != (item.seq in pins)

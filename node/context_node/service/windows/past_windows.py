@@ -1,9 +1,11 @@
-"""Reads windows of earlier times: at a version, or when a message was the head.
+"""Reconstructs past windows: at a given version, or when a given message was the newest.
 
-Only the last revision of a message that grew is stored. So the versions from its first save to the
-one before its last are gone: most versions of a streamed chat. Those before a restore from the
-archive are gone too, and in a fork those of other branches. The error names the versions to try
-instead.
+Every change to a window other than an append, such as a compaction, is stored as a rewrite record.
+A past window is the last such record plus the messages appended after it.
+
+Some versions cannot be reconstructed. Only the final revision of a streamed message is stored, so
+the versions of its earlier saves are gone. So are the versions before a restore from the archive
+and, in a fork, those of other branches. `VersionGone` names the versions to try instead.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -71,40 +73,43 @@ PROMPT_MESSAGES_PER_READ = 4
 REWRITES_PER_SLICE = 50
 
 MESSAGES_AT_ONCE = 1_000
-"""Number of messages above which a thread makes a window. It takes up to 5 µs for each."""
+"""Windows with more messages than this are built in a thread. Each message takes up to 5 µs."""
 
 
 class WindowAtMessage(NamedTuple):
-    """An earlier window, for a fork or a switch of the branch."""
+    """The window that ends at a given message, as a fork or a branch switch needs it."""
 
     base_version: int
-    """The version of the rewrite that it comes from; 0 if there was none."""
+    """The version of the stored window that this one was built from; 0 if there was none."""
     prompt_seq: int
     extents: list[Extent]
     messages: tuple[StoredMessage, ...]
-    """Those at the extents."""
+    """The stored messages that the window contains."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
     trimmed_for: Limits | None = None
-    """All three as in `NewHead`."""
+    """The limits, such as the budget, under which the window lost content; None if it lost none."""
     is_refill: bool = False
-    """Whether its messages must still be compacted as they came, for the wanted settings."""
+    """Whether the caller must still replay the messages' compactions under the requested
+    settings."""
     too_old: tuple[Range, ...] = ()
     hidden: tuple[Range, ...] = ()
-    """Both as in `NewHead`."""
+    """The seq ranges that were left out because they are hidden from the model."""
 
 
 class _Changes(NamedTuple):
-    """What an earlier window must learn."""
+    """The later changes that must be applied to a past window before it is used again."""
 
     revised: Sequence[int]
-    """The messages that were open, and have been replaced since."""
+    """The seqs of messages that were still streaming at the time, and have been saved again
+    since."""
     returning: Sequence[Range]
-    """They take the place of lost summaries."""
+    """The seq ranges of messages that return to the window, for example because their summary is
+    gone."""
     hidden: Branch
     summaries: Sequence[Summary]
     covered: Branch
-    """The messages whose place the `summaries` take."""
+    """The messages that `summaries` replace."""
 
 
 class PastWindows:
@@ -119,9 +124,11 @@ class PastWindows:
         self._rewrites = partial(replica.store.rewrites, context.ordinal)
 
     async def at_version(self, version: int) -> PastWindow:
-        """The window at `version`, and the newest seq at that time. Raises `VersionConflict` for a
-        version that the context has not reached, and `VersionGone` for one from before a restore or
-        with an earlier revision of a message."""
+        """Return the window at `version`, and the newest seq at that time.
+
+        Raises `VersionConflict` for a future version. Raises `VersionGone` if the version predates
+        a restore, or contained a revision of a streamed message that is no longer stored.
+        """
         meta = self._context.meta
         if version > meta.version:
             raise VersionConflict(
@@ -130,7 +137,8 @@ class PastWindows:
                 last_seq=meta.last_seq,
             )
         await self._replica.flusher.stored()
-        # As they are now: a save during the read would make this version gone.
+        # Capture the streaming messages now. A save during the read would overwrite the revisions
+        # that this version needs.
         context = self._context
         opened = {at.seq: StoredMessage(*context.recent_row(at.seq)) for at in context.meta.opened}
         found = self._last_rewrite(version)
@@ -182,13 +190,16 @@ class PastWindows:
         present: Sequence[Extent] = (),
         wanted: Wanted | None = None,
     ) -> WindowAtMessage:
-        """The window of the last time when message `seq` was the head, without what `meta` hides.
-        It gets the newer summaries of the `present` window that are about its branch. `known` are
-        messages that need not be read. If it was compacted for other settings than the `wanted`
-        ones, an earlier window and the later messages take its place (`refills`).
+        """Return the window from the last time that message `seq` ended the active branch, without
+        the messages that `meta` hides.
 
-        If the window is not known, because the context was restored since, it is the newest
-        messages of the branch that the budget takes, and the system messages at its beginning."""
+        Newer summaries in the `present` window are reused if they cover this branch. `known` holds
+        messages that need not be read again. If the window was compacted under settings other than
+        `wanted`, it is rebuilt from an earlier window and the later messages (see `refills`).
+
+        If a restore has discarded the window, the result is the leading system messages and as many
+        of the branch's newest messages as fit the budget.
+        """
         if not seq:
             return WindowAtMessage(0, 0, [], ())
         branch, prompt_seq = meta.tree.branch(seq), await self.prompt_seq(seq)
@@ -225,6 +236,8 @@ class PastWindows:
             unnamed = [(at.first, at.last) for at in old if type(at) is Summary]
             unnamed += [*rewrite.uncovered, *(later if changed else ())]
             later = without(later, too_old) if changed else later
+        # A summary must neither reveal a hidden message nor cover one that is just being shown
+        # again.
         shown = Branch(without(spans(self._context.meta.hidden(prompt_seq)), spans(hidden)))
         replacements = [
             each
@@ -246,6 +259,8 @@ class PastWindows:
         gone = without(needed, visible.ranges)
         changes = _Changes(revised, returning, Branch(gone), summaries, Branch(covered))
         is_cut = bool(changed) and any(visible.between(*each) for each in too_old)
+        # Collect every point at which the result differs from the stored window. Only the prefix
+        # before the earliest of them is unchanged.
         changed += [each.record.head_seq + 1 for each in passed]
         changed += [at + 1 for at in revised if at < rewrite.head_seq]
         changed += [first for first, _ in (*gone, *returning, *covered)]
@@ -281,8 +296,8 @@ class PastWindows:
         )
 
     async def version_at_message(self, seq: int) -> int:
-        """The newest version at which the context had no message after `seq`, which is not its
-        newest."""
+        """Return the last version at which the context had no message after `seq`. A later message
+        must exist."""
         if not seq:
             return 0
         await self._store_rewrites()
@@ -300,7 +315,7 @@ class PastWindows:
         return max(0 if found is None else found.version, own - is_within)
 
     async def prompt_seq(self, head: int) -> int:
-        """`HistoryMeta.prompt_seq` for the branch that ends at message `head`."""
+        """Return the seq of the last leading system message on the branch that ends at `head`."""
         meta, branch = self._context.meta, self._context.meta.tree.branch(head)
         prompt_seq = branch.shared_seq(meta.branch)
         if prompt_seq > meta.history.prompt_seq:
@@ -314,7 +329,8 @@ class PastWindows:
         return prompt_seq
 
     def next_known_version(self, version: int) -> int:
-        """The first version from this one on whose last rewrite is stored."""
+        """Return the first version, from `version` on, whose window was not discarded by a restore
+        or a fork."""
         store, context, found = self._replica.store, self._context, self._last_rewrite(version)
         while found is not None and read_rewrite(found.record).last_seq < 0:
             (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
@@ -326,7 +342,8 @@ class PastWindows:
         return info_decoder.decode(row.info).version
 
     def _extents(self, rewrite: RewriteRecord) -> list[Extent]:
-        """The extents of a rewrite's window, with the summaries that earlier rewrites have."""
+        """Return the complete layout of a stored window, filling in the summaries whose text is in
+        earlier records."""
         others = [
             read_rewrite(record)
             for at in (0, *needed_versions(rewrite))
@@ -337,9 +354,12 @@ class PastWindows:
     async def _base(
         self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
     ) -> tuple[Rewritten, list[Rewritten], list[int]]:
-        """The rewrite from which the window of a branch is made, and the later ones that were for
-        other settings, the newest first. Also the first message behind each later rewrite that
-        lacks messages which are visible again; 0 if the beginning is unknown."""
+        """Choose the stored window from which to rebuild a branch's window.
+
+        Returns that record; the later records that were made for other settings, newest first; and
+        the first seq after each record that was skipped because its hidden messages are visible
+        again. That last list contains 0 if the earliest windows are unknown.
+        """
         undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         passed, skipped = list[Rewritten](), list[int]()
         async for found in self._rewrites_on(meta, branch):
@@ -362,13 +382,15 @@ class PastWindows:
                 break
         else:
             passed.append(Rewritten(0, RewriteRecord(0, [])))
+        # No record matches the settings. Prefer the newest that has lost nothing, or else take the
+        # oldest.
         whole = (at for at, each in enumerate(passed) if not each.record.is_trimmed)
         position = next(whole, len(passed) - 1)
         return passed[position], passed[:position], skipped
 
     async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
-        """The rewrites of a branch up to the last time when it was active, the newest first. One at
-        version 0 may say that the windows before a restore are unknown."""
+        """Yield the stored windows of a branch, newest first, from the last time that it was
+        active. A record at version 0 may mark the windows before a restore as unknown."""
         seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
         newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
@@ -385,27 +407,28 @@ class PastWindows:
                 await next_slice()
 
     async def _store_rewrites(self) -> None:
-        """Flush only if the database lacks a rewrite of the context: it takes longer than the
-        read."""
+        """Make sure that all of the context's past windows are in the database. Flushes only if one
+        is pending, because a flush takes longer than the read."""
         if any(row[0] == self._context.ordinal for row in self._replica.machine.changes.rewrites):
             await self._replica.flusher.stored()
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
-    """Whether a window has all that it would have under the wanted settings."""
+    """Return whether a stored window contains everything that the `wanted` settings would keep."""
     return not record.is_trimmed or wanted.limits.match(record.limits)
 
 
 def _uncut(extent: Extent) -> Extent:
-    """A message without what a compaction has taken from it. Pins are put back later."""
+    """Undo any shortening of a message in a window's layout. This also drops its pin, which is
+    restored later."""
     return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
 async def _staying(
     meta: ContextMeta, plan: Plan, newest: NewestMessages
 ) -> Callable[[Summary], bool]:
-    """Tells the summaries that a refill keeps: those by hand, and those of a compactor that it
-    would have to make again, because their messages do not fit."""
+    """Return a predicate for the summaries to keep when a window is rebuilt for new settings: those
+    that a client wrote, and generated ones whose messages still would not fit."""
     start = 0
     if plan.strategy.compactor is not None:
         start = await newest.start(share(plan.budget, plan.trigger_ratio)) + 1
@@ -415,8 +438,9 @@ async def _staying(
 def _newer_summaries(
     present: Sequence[Extent], earlier: Sequence[Extent], base_version: int, shared_seq: int
 ) -> list[Summary]:
-    """The summaries of the present window that an earlier one can take: they were made after
-    `base_version`, end within the messages that both branches share, and split none of its own."""
+    """Return the summaries of the current window that an earlier window can reuse. They must be
+    newer than `base_version`, end by `shared_seq` (where the branches split), and not cut through a
+    summary of the earlier window."""
     own = [each for each in earlier if type(each) is Summary]
     return [
         new
@@ -439,7 +463,7 @@ def _with_later(
     rows: Mapping[int, StoredMessage],
     changes: _Changes,
 ) -> list[Extent]:
-    """The extents of a window after the messages `later` have joined it."""
+    """Return a window's layout after appending the messages in `later` and applying `changes`."""
     revised, returning, hidden, summaries, covered = changes
     infos = {seq: recent_info(row.info) for seq, row in rows.items()}
     is_changed = revised or returning or hidden.ranges or summaries

@@ -1,9 +1,9 @@
-"""Chooses what a window is made from when its settings change.
+"""Helpers for a refill, which rebuilds a window from the history after its settings change.
 
-The window goes back to its last rewrite under the new settings, and the later messages join it as
-if those settings had never changed. So a model gets its own window back after another model has had
-its turn. `PastWindows.at_message` walks the rewrites, and this file has the parts of its choice.
-docs/design/windows.md ("A window follows its settings") has the reasons.
+The window goes back to its last stored state under the new settings, and the later messages are
+appended as if those settings had always applied. So a model gets its own window back after another
+model was used in between. `PastWindows.at_message` drives this. See "A window follows its settings"
+in docs/design/windows.md.
 """
 
 from bisect import bisect_right
@@ -23,20 +23,20 @@ from context_windows.window.extents import Extent, Listed, Summary, held_ranges
 from context_windows.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000
-"""A refill looks for an earlier window among the newest messages that cost this many budgets, and
-at least this many tokens."""
+"""How far back in the history to look for a reusable window after the settings change: this many
+times the token budget, and at least this many tokens."""
 
 MESSAGES_PER_READ = 16
 
 
 class Wanted(NamedTuple):
-    """The settings for which an earlier window is read."""
+    """The compaction settings that a rebuilt window must satisfy."""
 
     plan: Plan
     limits: Limits
     is_change: bool = False
-    """Whether the present window does not serve them. A window that has lost nothing is then only
-    the second choice: the one that these settings had may be in the provider's cache."""
+    """Whether the context is just switching to these settings. If so, the window that they last
+    produced is preferred to an uncompacted one, because the provider may still have it cached."""
 
     @property
     def reach_tokens(self) -> int:
@@ -44,22 +44,23 @@ class Wanted(NamedTuple):
 
 
 class Rewritten(NamedTuple):
-    """A stored rewrite, with the version that it led to."""
+    """The stored record of a change to a window, such as a compaction, and the resulting
+    version."""
 
     version: int
     record: RewriteRecord
 
 
 class Replacement(NamedTuple):
-    """The summaries of one range, and the messages whose place they take."""
+    """The summaries of one seq range, and the messages that they replace."""
 
     summaries: Sequence[Summary]
     covered: Sequence[Range]
 
 
 class NewestMessages:
-    """Reads the `messages` of a branch from its `head` back, as far as it is asked about them. Only
-    the `visible` ones cost tokens. It ends at `count_max` messages or `RETURNING_BYTES_MAX`."""
+    """Reads a branch's `messages` lazily, backwards from `head`, and sums the tokens of the
+    `visible` ones. Reads at most about `count_max` messages or `RETURNING_BYTES_MAX` bytes."""
 
     def __init__(
         self,
@@ -70,19 +71,19 @@ class NewestMessages:
         count_max: int,
     ) -> None:
         self.rows: list[StoredMessage] = []
-        """Those that were read, the newest first."""
+        """The messages read so far, newest first."""
         self._read = read
         self._messages = messages
         self._head = head
         self._visible = visible
         self._count_max = count_max
         self._sums: list[int] = []
-        """For each row, its tokens and those of all newer ones."""
+        """The running total of tokens for each entry of `rows`."""
         self._size_bytes = 0
 
     async def start(self, tokens: int, down_to: int = 0) -> int:
-        """The seq of the message with which the newest ones first exceed `tokens`, or of the oldest
-        one. Reading ends early at message `down_to`."""
+        """Count tokens backwards from the newest message, and return the seq at which the total
+        exceeds `tokens`, or else the oldest seq read. Reading stops early at `down_to`."""
         first = self.rows[-1].seq if self.rows else self._head + 1
         total = self._sums[-1] if self._sums else 0
         while (
@@ -103,7 +104,8 @@ class NewestMessages:
 
 
 def replacements_in(summaries: Iterable[Summary], window: Iterable[Extent]) -> list[Replacement]:
-    """These summaries of a window, by their ranges."""
+    """Group a window's summaries by their seq range, and pair each group with the messages it
+    replaces."""
     held = held_ranges(window)
     return [
         Replacement([*group], without([covers], held) if covers[1] else [])
@@ -117,9 +119,11 @@ def replacements_since(
     stays: Callable[[Summary], bool],
     present: Iterable[Replacement],
 ) -> list[Replacement]:
-    """What the `later` rewrites, the oldest first, have replaced in the window `base`, as far as
-    the summaries may stay. Only some of these are in the `present` window: a compaction may have
-    removed them, or the window may be that of another branch."""
+    """Collect the summaries that were made after the window `base`, and that `stays` accepts.
+
+    They come from the `later` records, oldest first, and from the `present` window. That window
+    alone is not enough: a compaction may have removed some, or it may belong to another branch.
+    """
     own, found = [each for each in base if type(each) is Summary], list[Replacement]()
     for new, is_copy in [*_made_in(later), *[(each, True) for each in present]]:
         summary = new.summaries[0]
@@ -135,8 +139,8 @@ def replacements_since(
 def without_replaced_entries(
     extents: Iterable[Extent], replacements: Iterable[Replacement], by_hand: Sequence[Range]
 ) -> list[Extent]:
-    """The extents without the identifiers and notes of messages that a client has replaced with the
-    whole window."""
+    """Remove from a window's lists of identifiers and notes the entries for messages that a client
+    discarded by replacing the whole window."""
     ranges = [(at.first, at.last) for each in replacements for at in each.summaries]
     whole = [last for first, last in ranges if first == 1 and not without([(1, last)], by_hand)]
     gone, kept = max(whole, default=0), list[Extent]()
@@ -149,8 +153,8 @@ def without_replaced_entries(
 
 
 def _made_in(rewrites: Iterable[Rewritten]) -> Iterator[tuple[Replacement, bool]]:
-    """The replacements whose text is in these rewrites, each with whether it is only a copy, as
-    after a switch of the branch."""
+    """Yield the summaries whose text is stored in these records, each with a flag that is true if
+    it was only copied there, for example by a branch switch."""
     for version, record in rewrites:
         made = [at for at in record.extents if type(at) is Summary and at.origin[0] == version]
         for replacement in replacements_in(made, record.extents):

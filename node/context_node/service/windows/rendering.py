@@ -1,4 +1,4 @@
-"""Renders a window as JSON for one format and model: whole, or as a patch to the client's window.
+"""Renders a window as JSON for one format and model: whole, or as a patch to the client's copy.
 
     position = rendered.resume(epoch, metadata)
     if not await rendered.render(metadata, preamble, bodies_from(position), sealed_count):
@@ -6,13 +6,13 @@
     pieces, is_patch = rendered.document.render(base)
     # {"messages": [what follows], …, "keep": {"messages": 412, "tools": true}, "base": "…"}
 
-A `RenderedWindow` remembers how far the format's writer has come. A step renders only the messages
-that are not settled. Rendering from nothing is the same, in slices.
+A `RenderedWindow` keeps the output that later messages will not change, which is called finalized.
+Each read renders only the rest. A first read renders everything, in slices.
 
-A base names a few prefixes of the client's arrays. A `Prefix` is a number of elements and their
-digest, which also covers the name of the member. So a base names content only: any node can check
-it, and a node keeps nothing about its clients. A client keeps only what has the same digest here,
-so a patch is never wrong.
+A client describes its copy with a `base`: an opaque string with the lengths and digests of a few
+prefixes of its arrays. Because a base depends only on content, any node can check it, and nodes
+keep no state about clients. A client keeps only what has a matching digest, so a patch is never
+wrong.
 """
 
 from array import array as packed_array
@@ -42,21 +42,22 @@ from context_windows.window.items import Item
 from context_windows.window.preambles import Preamble
 
 SLICE_BYTES = 48 * 1024
-"""Size of the messages that are rendered before other requests run: about 3 ms."""
+"""How many bytes of messages are rendered before yielding to other requests: about 3 ms."""
 
 THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
-"""A slice grows while the writer settles nothing. Above this size a thread writes it."""
+"""Batches of messages above this size are rendered in a thread. A batch grows as long as none of
+its output is final."""
 
 UNSENT_MAX = 1000
-"""Most messages that `omitted` names because they never were in the window."""
+"""The most messages that a response's `omitted` lists for never having entered the window."""
 
 DIGEST_BYTES = 12
 
 CHUNK_BYTES = 128 * 1024
-"""Size at which a chunk ends. A response sends chunks as they are, without a copy."""
+"""The size of the chunks in which rendered JSON is cached. Responses send them without copying."""
 
 PACKED_BYTES_MIN = 16 * 1024
-"""Fewer bytes compress badly, so `pack` leaves them."""
+"""The minimum size of JSON that is worth compressing."""
 
 Prefix = tuple[int, bytes]
 """The start of a JSON array, as its number of elements and their digest."""
@@ -65,7 +66,7 @@ _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
 _decode = msgspec.json.Decoder().decode
 _encode = msgspec.json.Encoder().encode
-# Only the event loop uses these.
+# These are not thread-safe, so only the event loop may use them.
 _compress = zstandard.ZstdCompressor(level=1).compress
 _decompress = zstandard.ZstdDecompressor().decompress
 
@@ -77,11 +78,12 @@ class Variant(NamedTuple):
 
     format: str
     model: str | None = None
-    """None for the context's own model. With a `model_family` it is an alias."""
+    """The model to render for; None for the context's own. It is an alias if `model_family` is
+    set."""
     model_family: str | None = None
     is_fitted: bool = False
     references_to: str | None = None
-    """With the id of its context, the window has references in place of files."""
+    """The context's id if files are rendered as references to it; None to inline their contents."""
     has_segments: bool = True
     has_cache_marks: bool = True
 
@@ -96,7 +98,7 @@ class Variant(NamedTuple):
         return self.other_model(metadata) or metadata.model_family or own, self.model or own
 
     def begin(self, metadata: WindowMetadata, preamble: Preamble) -> formats.Writer:
-        """A writer at the beginning of the window."""
+        """Create a writer for this format and model, positioned at the start of the window."""
         model, alias = self.model_names(metadata)
         settings = {name: _decode(json) for name, json in preamble_settings(preamble).items()}
         settings |= {"alias": alias, "cache_marks": self.has_cache_marks}
@@ -104,7 +106,7 @@ class Variant(NamedTuple):
         return formats.begin(self.format, model, rewrites, measure=measure, **settings)
 
     def whole(self, metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble) -> bytes:
-        """The JSON of a window that no cache keeps."""
+        """Render a complete window as JSON in one pass, without caching."""
         items = with_hints(items, preamble.tools)
         if self.format == formats.PARTS:
             return render_window(metadata, items, preamble)
@@ -116,33 +118,36 @@ class Variant(NamedTuple):
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
-        """The metadata as a JSON object, with what the writer's last step says."""
+        """Encode the window's metadata as JSON, with its pending tool calls and its last
+        speaker."""
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]
 
 
 class Member(NamedTuple):
-    """A member that a client keeps whole or not at all, such as `tools`."""
+    """A top-level JSON field, such as `tools`, that a patch either leaves alone or replaces
+    entirely."""
 
     json: bytes
     digest: bytes
 
 
 def member(name: str, json: bytes) -> Member:
-    """The member with this name and value."""
+    """Pair a top-level field's JSON value with a digest of its name and value."""
     return Member(json, _chained(_empty_digest(name), json))
 
 
 class Elements:
-    """The settled elements of a JSON array, encoded and ready to send.
+    """The elements of a JSON array that will no longer change, encoded and ready to send.
 
         elements = Elements("messages")
         elements.extend([b'{"role":"user"}', b'{"role":"assistant"}'])
         b"".join(elements.read(1))    # b'{"role":"assistant"}'
 
-    The array only grows. Its text is the elements with commas between them. Each prefix of the
-    array has a digest of its content, which a client's base can name."""
+    The array only grows. Each of its prefixes has a digest, by which a client can say how much it
+    already has.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -150,18 +155,19 @@ class Elements:
         self._digests = bytearray(_empty_digest(name))
         """The digests of all prefixes of the array, concatenated, starting with the empty one."""
         self._starts = packed_array("I")
-        """Where each element begins in the text."""
+        """The byte offset of each element in the array's JSON."""
         self._chunks: list[bytes] = []
         self._chunk_starts = [0]
-        """Where each chunk begins in the text, and then where `_newest` does."""
+        """The byte offset of each chunk in the array's JSON, followed by that of the unfinished
+        chunk."""
         self._packed_count = 0
-        """The number of first chunks that are compressed."""
+        """How many chunks, counted from the first, are compressed."""
         self._chunks_bytes = 0
         self._newest = bytearray()
 
     @property
     def size_bytes(self) -> int:
-        """The memory that it takes."""
+        """The memory used by the elements and their digests."""
         return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * len(self._starts)
 
     @property
@@ -189,7 +195,7 @@ class Elements:
                 self._end_chunk()
 
     def read(self, position: int) -> list[bytes]:
-        """The text of the elements from this position on, in pieces."""
+        """Return the comma-separated JSON of the elements from `position` on, in chunks."""
         if position >= self.count:
             return []
         start = self._starts[position]
@@ -203,12 +209,13 @@ class Elements:
         return pieces
 
     def pack(self) -> None:
-        """Compress the text, each chunk once. Later elements are read without decompression."""
+        """Compress the chunks that are not yet compressed. Elements added later can still be read
+        without decompressing anything."""
         if len(self._newest) >= PACKED_BYTES_MIN:
             self._end_chunk()
         for number in range(self._packed_count, len(self._chunks)):
             chunk = self._chunks[number]
-            # The copy is as small as the result. The compressor allocates for the worst case.
+            # The compressor allocates for the worst case. Copying the result frees the excess.
             self._chunks[number] = packed = bytes(memoryview(_compress(chunk)))
             self._chunks_bytes += len(packed) - len(chunk)
         self._packed_count = len(self._chunks)
@@ -221,7 +228,8 @@ class Elements:
 
 
 class Array:
-    """A member of which a client keeps the beginning. It is valid until `finalized` grows."""
+    """A JSON array in a response: cached elements, followed by a `rest` that may still change. It
+    becomes invalid when `finalized` grows."""
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
         self.name = finalized.name.encode()
@@ -236,13 +244,14 @@ class Array:
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
-        """The prefixes that a later window probably has. A new message often changes only the last
-        element, and seldom a settled one."""
+        """Return the prefixes that the next window is likely to share with this array. A new
+        message often changes the last element, but rarely a finalized one."""
         counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
     def kept_count(self, prefixes: Sequence[Prefix]) -> int:
-        """The length of the longest of these prefixes that the array has."""
+        """Return how many elements the client can keep: the length of its longest matching
+        prefix."""
         counts = [at for at, digest in prefixes if at <= self.count and self.digest(at) == digest]
         return max(counts, default=0)
 
@@ -255,13 +264,15 @@ class Array:
 
 
 class Document:
-    """A window's JSON object. `metadata` is an object with the members that each response has."""
+    """A rendered window, which can be sent whole or as a patch. `metadata` is a JSON object with
+    the fields that are sent either way."""
 
     def __init__(
         self, arrays: Sequence[Array], members: Mapping[str, Member], metadata: bytes
     ) -> None:
         self._arrays = arrays
-        # Sorted, because the order in which they were settled depends on the reads (W5).
+        # Sorted, because their order depends on earlier reads, and all nodes must return the same
+        # bytes (W5).
         self._members = sorted(members.items())
         self._metadata = metadata
         digests = [each.digest(each.count) for each in arrays]
@@ -269,8 +280,8 @@ class Document:
         self.etag = f'"{blake2b(b"".join([*digests, metadata]), digest_size=12).hexdigest()}"'
 
     def render(self, base: str | None) -> tuple[list[bytes], bool]:
-        """The JSON in pieces, and whether the client keeps anything. Without a `base` it is the
-        whole window and nothing else."""
+        """Return the response's JSON in chunks, and whether it is a patch. `base` describes the
+        client's copy of the window; if it is None, the response has no `keep` and `base` fields."""
         prefixes = _read_base(base) if base else []
         pieces: list[bytes] = [b"{"]
         keep: list[bytes] = []
@@ -290,7 +301,8 @@ class Document:
         return pieces, bool(keep)
 
     def continues(self, base: str | None) -> bool:
-        """Whether a client with this base has the beginning of the messages."""
+        """Return whether the client's copy, which `base` describes, starts with the same
+        messages."""
         return bool(base and self._arrays[0].kept_count(_read_base(base)))
 
     def _base(self) -> bytes:
@@ -301,7 +313,7 @@ class Document:
 
 
 class _Encoded(NamedTuple):
-    """A `formats.Written` as JSON."""
+    """One section of a provider's request, with each field and array element encoded as JSON."""
 
     members: dict[str, Member]
     elements: Sequence[bytes]
@@ -309,35 +321,40 @@ class _Encoded(NamedTuple):
 
 
 class RenderedWindow:
-    """One caller at a time may render. If it is cancelled, the next goes on where it stopped."""
+    """The cached JSON of a window in one format, which is extended as messages are appended.
+
+    Only one caller may render at a time. If it is cancelled, the next continues where it stopped.
+    """
 
     def __init__(self, variant: Variant) -> None:
         self.variant = variant
         self.document: Document | None = None
-        """The whole window after a successful `render`. It has stubs, never contents."""
+        """The whole window after a successful `render`, with placeholders instead of large
+        files."""
         self.file_bytes = 0
-        """The size of the base64 that the stubs of the document stand for."""
+        """The total size in base64 of the files that the document's placeholders stand for."""
         self._origin: object = None
         self._given_count = 0
-        """The number of items that a writer has seen since the origin."""
+        """How many of this window's items were passed to a writer. After starting over, the first
+        write must include them all."""
         self._begin_again()
 
     def _begin_again(self) -> None:
         self._writer: formats.Writer | None = None
         self._position = 0
-        """The number of settled items."""
+        """The number of leading items whose output is final, and need not be rendered again."""
         self._members: dict[str, Member] = {}
         self._elements = Elements("messages")
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
-        """The keys of the stubs in the document."""
+        """The keys that identify the file placeholders in the document."""
         self._settled_keys: frozenset[str] = frozenset()
         self._settled_file_bytes = 0
 
     @property
     def size_bytes(self) -> int:
-        """An estimate of its memory."""
+        """The estimated memory use of this rendered window."""
         members = sum(len(each.json) for each in self._members.values())
         writer = 0 if self._writer is None else self._writer.size_bytes
         arrays = self._elements.size_bytes + self._omitted.size_bytes
@@ -350,19 +367,21 @@ class RenderedWindow:
 
     @property
     def is_begun(self) -> bool:
-        """False if the next `render` begins from nothing."""
+        """Whether the next `render` can continue from earlier output."""
         return self._writer is not None
 
     def pack(self) -> None:
-        """Compress what is settled."""
+        """Compress the cached JSON to save memory."""
         self._elements.pack()
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """The position of the first item that `render` needs. `epoch` must differ from the last one
-        unless the sealed items have only grown at their end."""
+        """Prepare for a read, and return the index of the first item that `render` needs. Pass a
+        different `epoch` whenever finished messages have changed; that discards the cached
+        output."""
         self.document = None
-        # Equal origins have equal writers. `prefix_hash` covers instructions and tools.
+        # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
+        # instructions and tools.
         variant, rewrites = self.variant, metadata.rewrites or ()
         writer = variant, variant.model_names(metadata), rewrites, metadata.prefix_hash
         if (origin := (epoch, writer)) != self._origin:
@@ -377,9 +396,12 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Render the items from the position of `resume` on, and make the `document`. Only the
-        window's first `sealed_count` items stay as they are. Returns False if earlier items are
-        needed too."""
+        """Render `bodies`, the items from the index that `resume` returned, and set `document`.
+
+        Only the window's first `sealed_count` items are cached, because later ones may still
+        change. Returns False if earlier output became invalid; the caller must then start again
+        with `resume`.
+        """
         self.file_keys = self._settled_keys
         if self.variant.format == formats.PARTS:
             await self._render_parts(metadata, preamble, bodies, sealed_count)
@@ -402,6 +424,7 @@ class RenderedWindow:
             else:
                 written = _write(*arguments)
             if written is None:
+                # The new messages change output that was already finalized.
                 self._begin_again()
                 if first:
                     return False
@@ -425,7 +448,7 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> None:
-        """Stored messages need no writer: their JSON is the elements."""
+        """Render the store's own format, `parts`, in which stored messages need no conversion."""
         if not self._position:
             self._writer = formats.begin(formats.PARTS)
             settings = preamble_settings(preamble).items()
@@ -475,7 +498,8 @@ class RenderedWindow:
 
 
 def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
-    """Entries of `omitted` for the newest messages that are missing though no rewrite took them."""
+    """Return `omitted` entries for recent messages that never entered the window: blank messages,
+    and tool results without a call."""
     seqs: list[int] = []
     rewritten_seq = metadata.stable_through_seq if metadata.rewritten_version else 0
     for segment in reversed(metadata.segments):
@@ -487,13 +511,15 @@ def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
 
 
 def may_block(messages: bytes) -> bool:
-    """Whether this JSON has the beginning of a PDF in base64. Even a small one may take long."""
+    """Return whether this JSON contains a PDF in base64. Parsing even a small PDF can block the
+    event loop."""
     return _PDF_START in messages
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
-    """The end of the next slice. It has the bodies [start, end), which were given before, and at
-    least as many bytes again. So a window that never settles costs twice its size, not more."""
+    """Return the end index of the next batch to render. The batch repeats the bodies [start, end)
+    and adds at least as many bytes again. This doubling keeps the total work linear even if no
+    output is ever final."""
     wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
     while wanted > 0 and end < len(bodies):
         wanted -= len(bodies[end])
@@ -514,19 +540,20 @@ def _encoded(written: formats.Written) -> _Encoded:
 
 
 def _chained(digest: bytes, element: bytes) -> bytes:
-    """The digest of the elements with this `digest`, and then `element`."""
+    """Extend the running digest of an array by one element."""
     state = blake2b(digest, digest_size=DIGEST_BYTES)
     state.update(element)
     return state.digest()
 
 
 def _empty_digest(name: str) -> bytes:
-    """The digest of the member `name` before its first element."""
+    """Return the initial value of the running digest for the field `name`."""
     return blake2b(name.encode(), digest_size=DIGEST_BYTES).digest()
 
 
 def _read_base(base: str) -> list[Prefix]:
-    """The prefixes in a base; none if no node has made it."""
+    """Decode a client's `base` into the array prefixes that it holds. A malformed base gives an
+    empty list, so that client gets the whole window."""
     # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
     prefixes = base.partition(".")[0]
     try:

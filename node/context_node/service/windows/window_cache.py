@@ -1,6 +1,6 @@
-"""Keeps what a read of a window has rendered, fitted and counted, for the next read.
+"""Caches rendered windows and their token counts between reads.
 
-Entries have the text of messages, so a purge or an erasure must `forget` its context (H8).
+Entries contain the text of messages, so a purge or an erasure must `forget` its context (H8).
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from context_windows.window.preambles import Sizes
 from context_windows.window.window import Window
 
 ENTRY_BYTES = 4_000
-"""The memory of the objects of an entry."""
+"""The estimated fixed memory overhead of a cache entry."""
 
 KEPT_SHARE = 0.25
 """The share of the cache's maximum size that `WindowCache.release` leaves."""
@@ -31,37 +31,38 @@ def items_bytes(window: Window) -> int:
 
 
 class Fitted(NamedTuple):
-    """The window of the last read with another budget or a newer policy."""
+    """A cached window that a read has compacted for a different budget or a newer policy."""
 
     fitting: Fitting | None = None
     size_bytes: int = 0
 
 
 class Recounted(NamedTuple):
-    """What the last read for a model that takes less has counted."""
+    """A cached window, recounted and possibly compacted for a model other than the context's
+    own."""
 
     model: str = ""
     digest: bytes = b""
-    """Of the preamble that has these `sizes`."""
+    """The digest of the instructions and tools that `sizes` was counted from."""
     sizes: Sizes = Sizes()
     items: Mapping[Item, Item] = {}
-    """The window's items, and the same as the model counts them."""
+    """Maps each item of the window to a copy with this model's token counts."""
     fitting: Fitting | None = None
     size_bytes: int = 0
 
 
 @dataclass(slots=True)
 class OtherCount:
-    """The size of a growing window for one other model. Each sealed item is counted once, and none
-    stays in memory."""
+    """A running token count of a window for a model other than the context's own. Each finished
+    message is counted once, and none is kept in memory."""
 
     epoch: object = None
     position: int = 0
     tokens: int = 0
-    """Of the items before `position`."""
+    """The total tokens of the items before `position`."""
     has_exceeded: bool = False
     digest: bytes = b""
-    """Of the instructions and tools that have these `sizes`."""
+    """The digest of the instructions and tools that `sizes` was counted from."""
     sizes: Sizes = field(default_factory=Sizes)
 
     def exceeds(self, epoch: object) -> bool:
@@ -71,28 +72,30 @@ class OtherCount:
 
 @dataclass(slots=True, eq=False)
 class Entry:
-    """What the reads of one context in one format and for one model share."""
+    """The cached state for reads of one context in one format and for one model."""
 
     shard: int
     context_id: str
     rendered: RenderedWindow
     stamp: object = None
-    """The state of the context and the options for which `rendered` has its document."""
+    """Identifies the context's state and the budget that were last rendered. A read with an equal
+    stamp reuses the output unchanged."""
     epoch: object = None
-    """The context's at that time. While it stays, a read renders only new items."""
+    """The value of `Context.epoch` at the last read. While it is unchanged, the window has only
+    grown, so a read renders only the new items."""
     other_count: OtherCount = field(default_factory=OtherCount)
     fitted: Fitted = field(default_factory=Fitted)
     recounted: Recounted = field(default_factory=Recounted)
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     position: int | None = None
-    """In the cache's list; None if it is not in the cache."""
+    """The entry's index in the cache's list; None if it is not in the cache."""
     used_at: int = 0
     size_bytes: int = 0
 
 
 @dataclass(slots=True)
 class WindowCounts:
-    """What reads of windows have cost since the start."""
+    """The window cache's counters since the node started, for metrics."""
 
     hits: int = 0
     """Reads that rendered only new messages, or none."""
@@ -119,12 +122,12 @@ class WindowCache:
         self._by_context: dict[str, dict[Variant, Entry]] = {}
         self._entries: list[Entry] = []
         self._unpacked: OrderedDict[Entry, None] = OrderedDict()
-        """Those that can be compressed, the least recently used first."""
+        """The entries that can still be compressed, least recently used first."""
         self._uses = 0
         self._random = Random(0)
 
     def entry(self, shard: int, context_id: str, variant: Variant) -> Entry:
-        """The entry for a read; an empty one if there is none. `account` must follow."""
+        """Return the entry for a read, creating it if necessary. Call `account` after the read."""
         variants = self._by_context.setdefault(context_id, {})
         entry = variants.get(variant)
         if entry is None:
@@ -136,13 +139,15 @@ class WindowCache:
         return entry
 
     def account(self, entry: Entry) -> None:
-        """Note the entry's present size, and make room for it."""
+        """Update an entry's recorded size, and compress or evict entries until the cache fits its
+        limit."""
         if entry.position is None:
             return
         self._measure(entry)
         if entry.rendered.can_pack:
             self._unpacked[entry] = None
             self._unpacked.move_to_end(entry)
+        # An entry that alone exceeds the limit must not push out all the others.
         if entry.size_bytes > self._bytes_max:
             entry.fitted, entry.recounted = Fitted(), Recounted()
             self._pack(entry)
@@ -172,8 +177,8 @@ class WindowCache:
             self._drop(entry)
 
     def _victim(self) -> Entry:
-        """The older of two entries. The oldest of all is the next one that is needed if contexts
-        take turns, so a working set that is a little too large would never hit."""
+        """Choose the less recently used of two random entries for eviction. Strict LRU would never
+        hit if contexts are read in rotation and slightly too many are active."""
         return min(self._random.choices(self._entries, k=2), key=lambda each: each.used_at)
 
     def _measure(self, entry: Entry) -> None:
@@ -183,7 +188,8 @@ class WindowCache:
         entry.size_bytes = size_bytes
 
     def _pack(self, entry: Entry) -> None:
-        # Its fitted items stay: a full cache packs each entry directly after its read.
+        # Keep `fitted`. A full cache packs each entry right after its read, so every read would
+        # have to fit its window again.
         self._unpacked.pop(entry, None)
         entry.rendered.pack()
         self._measure(entry)

@@ -1,11 +1,11 @@
-"""Reads windows: the present one, also fitted to another budget, and those of earlier versions.
+"""Reads a context's current or past window, optionally compacted for another budget or model.
 
-A `WindowView` is the window that a read renders, before it has a format: stored or past, and fitted
-if need be. `rendering` renders its new items in the read's format and makes the response, and the
-`WindowCache` keeps the result for the next read.
+A read first builds a `WindowView`, which is independent of the output format. `rendering` converts
+the view's new items and builds the response, and the `WindowCache` keeps the result.
 
-A read may name another model than its context's. The window is then fitted only if it is above that
-model's budget, by that model's way of counting.
+To fit a window means to compact a copy for one read; the stored window does not change. If a read
+names another model than the context's, the window is fitted only if it exceeds that model's budget,
+as counted by that model's tokenizer.
 """
 
 import dataclasses
@@ -81,53 +81,59 @@ from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
-"""Larger windows are fitted to another budget in a thread: it takes up to 0.3 s."""
+"""The most items that a read compacts on the event loop. Larger windows take up to 0.3 s, so they
+go to a thread."""
 
 GROWTH_MAX = 16
-"""A window is counted again only above this fraction of the model's budget. Text takes at most
-three times as many tokens with another model, and a page of a PDF twelve times. Files that
-the context's model does not read cost almost nothing, so many bytes have the same effect."""
+"""An upper bound on the factor by which a token count can grow under another model. A window that
+would fit even then is not recounted.
+
+Text grows at most threefold, and a page of a PDF twelvefold.
+"""
 
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
-"""Maximum size of the base64 in a response. Compaction keeps a window below it, except for its
-floor."""
+"""The maximum size of the base64 in a response. Compaction keeps a window below it, unless the
+messages that it may not remove are larger."""
 
 REWRITES_MAX = 20_000
-"""Maximum number of rewrites that an explanation reads. What left before them is `unknown`."""
+"""The most past changes of a window that `explain` reads. Messages that left the window earlier get
+the cause `unknown`."""
 
 
 class WindowView(msgspec.Struct):
-    """A window with what its metadata depends on. `meta`, `window` and `stored` may be the
-    context's own, so a reader that awaits needs a `copy`."""
+    """A window and everything needed to compute its metadata. It may share mutable state with the
+    live context, so take a `copy` before awaiting."""
 
     meta: ContextMeta
     preamble: Preamble
     plan: Plan
     window: Window
     stored: Window
-    """The window before it was fitted."""
+    """The window as stored, before this read compacted it for another budget or model."""
     version: int
     last_seq: int
     head_seq: int
     epoch: object
-    """While it is equal, the first `sealed_count` items have only grown at their end."""
+    """A value that changes whenever finished messages in the window are changed or removed. Appends
+    alone leave it equal, so cached output stays valid."""
     sealed_count: int
     format: str = "parts"
-    """Of the read. The cost of the tools may depend on it."""
+    """The requested output format, which can affect the token cost of the tools."""
     has_segments: bool = True
     model: str | None = None
     """The real name of the read's model, if it names one."""
     needs_refill: bool = False
 
     def copy(self) -> "WindowView":
-        """The view as it is now."""
+        """Return a snapshot that later writes to the context do not affect."""
         stored = self.stored.copy()
         window = stored if self.window is self.stored else self.window.copy()
         return replace(self, meta=self.meta.copy(), window=window, stored=stored)
 
     def metadata(self) -> WindowMetadata:
-        """What the window says besides its messages."""
+        """Compute the response's fields other than the messages, such as its version and token
+        count."""
         return window_metadata(
             _after_adoption(self.meta, self.window),
             self.plan,
@@ -153,13 +159,14 @@ class WindowReads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
-        """The window in a format: whole, as a patch, or without a body if the caller has its ETag.
-        Raises `VersionConflict` for `if_version`, and the errors of `PastWindows.at_version`."""
+        """Return the window in the requested format: whole, as a patch, or without a body if the
+        ETag matches. Raises `VersionConflict` for `if_version`, and the errors of
+        `PastWindows.at_version`."""
         replica, _ = await find_context(self.shards, context_id, request.local)
         return await self.read_on(replica, context_id, request)
 
     async def read_on(self, replica: Replica, context_id: str, request: ReadWindow) -> WindowJson:
-        """As `window`, from what this replica has applied."""
+        """Read a window from this replica's current state, without waiting for a read barrier."""
         cache = self.cache
         variant = Variant(
             request.format,
@@ -251,7 +258,8 @@ class WindowReads(Operations):
     async def _view(
         self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
     ) -> WindowView:
-        """The window at the request's version, fitted to its budget or to a newer policy."""
+        """Return the window at the requested version, compacted if the request has its own budget
+        or the policy has changed."""
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
         if request.at_version is not None:
@@ -264,6 +272,8 @@ class WindowReads(Operations):
                 view = await _with_new_default(view.copy(), replica, context.preamble, rules)
         view.format, view.has_segments = request.format, request.has_segments
         view.model = request.model_family or request.model
+        # Tools can cost a different number of tokens in this format, which changes the room for
+        # messages.
         stored = view.preamble.sizes
         sizes = stored.sent_in(view.format)
         is_fitted = budget_tokens is not None or sizes is not stored
@@ -283,7 +293,8 @@ class WindowReads(Operations):
         return view
 
     def window_state(self, replica: Replica, context: Context) -> bytes:
-        """The window without its messages, as JSON, for streams."""
+        """Return the window's version, size and flags as JSON, without messages, for event
+        streams."""
         window = context.window
         plan = replica.plan(context, self.rules)
         if replica.machine.follows_newer_policy(context):
@@ -313,7 +324,7 @@ class WindowReads(Operations):
 
 
 def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView:
-    """The stored window."""
+    """Return a view of the context's current window, without copying it."""
     machine, rules = replica.machine, replica.rules_in_force(rules)
     plan = machine.kept_plan(context, rules)
     meta = context.meta if plan else machine.live_meta(context)
@@ -335,7 +346,8 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
 async def _with_new_default(
     view: WindowView, replica: Replica, own: Preamble, rules: Rules
 ) -> WindowView:
-    """Apply a new default policy to the copy `view`. The context adopts it with its next write."""
+    """Apply a new default policy to `view`, which must be a copy. The context itself adopts the
+    policy with its next write."""
     machine, meta = replica.machine, view.meta
     meta.config = config = followed_config(meta.config, machine.policies)
     policy = machine.policies.get(config.policy.ref or "")
@@ -349,7 +361,8 @@ async def _with_new_default(
 async def _nearest_view(
     read_at: Callable[[int], Awaitable[WindowView]], version: int, side: str | None
 ) -> WindowView:
-    """The view of a version. If that is gone, the nearest on this side: `earlier` or `later`."""
+    """Read the window at `version`. If it is no longer stored and `side` is `earlier` or `later`,
+    read the nearest available version in that direction."""
     while True:
         try:
             return await read_at(version)
@@ -365,8 +378,9 @@ async def _nearest_view(
 async def _past_view(
     past: PastWindows, replica: Replica, context: Context, rules: Rules, version: int
 ) -> WindowView:
-    """The window at an earlier version. Budget and flags follow the present configuration, which
-    has no versions. Instructions and tools are left out if they have changed since."""
+    """Return the window at an earlier version. Its budget and flags follow the current
+    configuration, because old configurations are not stored. Instructions and tools are left out if
+    they have changed since."""
     view = present_view(replica, context, rules)
     view.meta = meta = view.meta.copy()
     view.window, view.last_seq, view.head_seq = await past.at_version(version)
@@ -381,8 +395,8 @@ async def _past_view(
 async def fitted(
     view: WindowView, budget_tokens: int | None, fitting: Fitting | None
 ) -> tuple[WindowView, Fitting]:
-    """The view fitted to its plan, with `budget_tokens` if given. `fitting` is the result of the
-    last time; if the window has only grown since, only the new items join."""
+    """Compact a view by its policy, for `budget_tokens` if given, without changing the stored
+    window. Pass the previous call's `fitting` so that only new items are processed."""
     plan = view.plan
     if budget_tokens is not None:
         plan = dataclasses.replace(plan, budget=budget_tokens - extra_tokens(view.meta))
@@ -398,7 +412,8 @@ async def fitted(
 
 
 def _after_adoption(meta: ContextMeta, window: Window) -> Window:
-    """The window as rewritten now, if its policy has a new preamble that no command has adopted."""
+    """Return the window with its whole prefix marked as changed if its policy has new instructions
+    or tools that no write has picked up yet. Otherwise return it unchanged."""
     if meta.window.preamble.version is not None:
         return window
     window = window.copy()
@@ -409,17 +424,20 @@ def _after_adoption(meta: ContextMeta, window: Window) -> Window:
 
 
 def may_exceed(view: WindowView, model: str | None) -> bool:
-    """Whether a window may be too large for the model of a read. The context's own budget holds for
-    its own model, and for one of unknown size."""
+    """Estimate, without counting tokens, whether a window could be too large for `model`. Always
+    False for the context's own model and for models of unknown size."""
     if not model or _is_own(view.meta.config, model):
         return False
     budget = model_profile(model).budget_tokens
     tokens = view.window.tokens + max(0, extra_tokens(view.meta))
+    # Bytes matter too: a file that the context's model cannot read has almost no tokens, but
+    # `model` may read it.
     return 0 < budget < max(GROWTH_MAX * tokens, view.window.size_bytes)
 
 
 async def _fits(count: OtherCount, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
-    """Whether the window fits `model`, as it is at the call. Brings `count` up to date."""
+    """Return whether the window fits the budget of `model`. Counts only the items that the running
+    total `count` lacks, and updates it."""
     if view.epoch != count.epoch:
         count.epoch, count.position, count.tokens = view.epoch, 0, 0
     meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
@@ -430,6 +448,7 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
         count.sizes = await count_preamble(view.preamble, wanted.tokenizer)
         count.digest = meta.window.preamble.digest
     tokens = count.tokens + sum(item.tokens for item in items)
+    # A streaming message may still change, so it stays out of the running total.
     sealed = items[: max(0, view.sealed_count - count.position)]
     count.position += len(sealed)
     count.tokens += sum(item.tokens for item in sealed)
@@ -441,8 +460,8 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
 async def fitted_to_model(
     view: WindowView, model: str, preparer: MessagePreparer, last: Recounted
 ) -> tuple[WindowView, Recounted]:
-    """The view if it fits `model`; otherwise fitted to it, with that model's counts. With the
-    `last` result, only new messages are counted and fitted."""
+    """Recount a view for `model`, and compact it if it exceeds that model's budget. Pass the
+    previous result as `last`, so that only new messages are processed."""
     view, wanted = view.copy(), defaults_for(model, Defaults())
     if (last.model, last.digest) != (model, view.meta.window.preamble.digest):
         sizes = await count_preamble(view.preamble, wanted.tokenizer)
@@ -481,7 +500,8 @@ async def _recounted(
 
 
 def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
-    """A context as if it had the other model, and that model's budget."""
+    """Return a copy of a context's record with another model's budget, tokenizer and token
+    costs."""
     config = replace(
         meta.config,
         token_budget=wanted.token_budget,
@@ -492,15 +512,19 @@ def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
 
 
 def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
-    """A context for a fitted window. Reports may stand for tools that every request has. That a
-    count was too high does not carry over."""
+    """Return a copy of a context's record with new token counts for its instructions and tools.
+
+    Upward corrections from a provider's usage reports are kept, because they may stand for tools
+    that every request has. Downward corrections may not hold for another window, and are dropped.
+    """
     extras = tuple(max(0, extra) for extra in meta.window.extras)
     preamble = replace(meta.window.preamble, sizes=sizes)
     return replace(meta, window=replace(meta.window, extras=extras, preamble=preamble))
 
 
 def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> int:
-    """The size of a large window if the read will probably render or send all of it; else 0."""
+    """Return how much memory to reserve for a read: the window's size if it is large and will
+    probably be rendered or sent in full, and otherwise 0."""
     size, document = window_bytes(context), entry.rendered.document
     if size < LARGE_WORK_BYTES:
         return 0
@@ -538,8 +562,8 @@ def _check_files(size: int) -> None:
 
 
 def _stamp(replica: Replica, context: Context, budget_tokens: int | None) -> object:
-    """All that the present window depends on, besides format and model. The generation is that of
-    the context's named policy; 0 if it has none."""
+    """Return a cache key that changes whenever the context, its named policy or the requested
+    budget does."""
     meta, policies = context.meta, replica.machine.policies
     name = followed_spec(meta.config, policies).ref or ""
     generation = policies[name].record.generation if name in policies else 0
@@ -556,8 +580,8 @@ def _has_tag(if_none_match: str, tag: str) -> bool:
 
 
 async def _explained(replica: Replica, context: Context, view: WindowView) -> WindowMetadata:
-    """The metadata with `explanation`: what became of each message, and why. Reads the rewrites
-    that led to the window, the newest first."""
+    """Return the window's metadata with an `explanation` of what became of each message, and why.
+    It is built from the stored records of the window's changes."""
     version, branch = view.version, view.meta.tree.branch(view.head_seq).ranges
     hidden = spans(each for each in view.meta.hidden() if each.version <= version)
     explanation = await in_thread(Explanation, view.window.items, view.last_seq, branch, hidden)
@@ -576,7 +600,7 @@ async def _explained(replica: Replica, context: Context, view: WindowView) -> Wi
             break
         explanation.read(found.version, rewrite.why)
         version = found.version - 1 if rewrite.base_version is None else rewrite.base_version
-        # Other requests run between, because the window of a rewrite may have many entries.
+        # Decoding a record can be slow, so let other requests run.
         await next_slice()
     ranges = explanation.end(unknown_to, erased_seqs(context.meta.history.erasures))
     explained = [
@@ -606,7 +630,8 @@ class _Authorship(msgspec.Struct):
 
 
 def _stale_seqs(items: Sequence[Item], rewrites: Sequence[Rewrite]) -> list[int]:
-    """Return the sequence numbers of the answers that the model wrote for another beginning."""
+    """Return the seqs of the assistant messages whose preceding messages have changed since the
+    model wrote them."""
     messages = (msgspec.json.decode(item.body, type=_Authorship) for item in items)
     return [
         each.seq

@@ -1,11 +1,12 @@
-"""Takes the quotes of a context out of all other contexts, after it has lost something (H8).
+"""Removes a context's quotes from other contexts after it has deleted or hidden content (H8).
 
     async with withdrawals.awaited(replica, [context_id]):
-        await replica.propose(purge)      # It leaves a `Withdrawal` if the context is marked.
+        await replica.propose(purge)      # Records a `Withdrawal` if others may quote it.
 
-Every shard first refuses the quotes that were searched earlier, and then rewrites the windows that
-have some. It also erases the messages that were made from what was erased. The leader of the
-context's shard repeats that until all shards have done it.
+Recall can quote one chat in the window of another; removing such quotes is called a withdrawal.
+Every shard first starts rejecting quotes from earlier searches, and then rewrites the windows that
+have any. It also erases messages that were derived from erased ones. The leader of the source's
+shard retries until all shards are done.
 """
 
 import asyncio
@@ -35,15 +36,16 @@ from context_node.storage.errors import StorageError
 from context_windows.window.extents import Extent
 
 FINISH_S = 2.0
-"""Time between two attempts for the withdrawals that no request waits for."""
+"""The interval between background attempts to finish removing quotes of deleted content."""
 
 SHARDS_AT_ONCE = 2
-"""For these attempts. Unlike a request's calls, theirs do not wait in the fair queue."""
+"""How many shards a background attempt calls concurrently. It is low because these calls bypass the
+queue that shares the node fairly among requests."""
 
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
 Erased = Mapping[str, Collection[int]]
-"""By context, the seqs of messages that were erased, or 0 for all."""
+"""Maps a context id to the seqs of its erased messages. The seq 0 stands for all messages."""
 
 LEFT = (
     "The change was made, but other contexts may quote the old content until all shards are"
@@ -53,16 +55,19 @@ LEFT = (
 
 @dataclass(kw_only=True, eq=False)
 class Withdrawals(Operations):
-    """The operations that carry out a `Withdrawal`."""
+    """The operations that remove quotes of deleted or hidden content from other contexts."""
 
     tenants: Tenants
     erase_derived: Callable[[str, Erased], Awaitable[object]]
-    """`MessageErasures.erase_derived`."""
+    """Erases a context's messages that were derived from the given erased messages."""
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
-        """Finish the withdrawals of these contexts after the block. That is also done if it raises
-        an `ApiError`, as the retry of a purge does. Raises `OutcomeUnknown`."""
+        """After the block, wait until other contexts no longer quote what these contexts have
+        removed. Raises `OutcomeUnknown` if that fails.
+
+        It also waits if the block raises an `ApiError`, as a retried purge does.
+        """
         try:
             yield
         except ApiError:
@@ -79,8 +84,11 @@ class Withdrawals(Operations):
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
     async def confine(self, replica: Replica, context_id: str) -> Context:
-        """The context, without quotes of another tenant (S6): a key with a prefix may be newer than
-        they are. Call it before a window is shown. Raises `ContextNotFound`."""
+        """Remove any quotes of another tenant's contexts, and return the context (S6).
+
+        Call this before showing a window, because a new API key with a prefix can split a tenant
+        after the quotes were made. Raises `ContextNotFound`.
+        """
         while (context := require_context(replica, context_id)).meta.sharing.received_in:
             own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
             if not (foreign := [each for each in quoted if self.tenants.of(each) != own]):
@@ -91,13 +99,14 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_context(self, context_id: str, sources: list[str]) -> None:
-        """Remove the quotes of these sources from one context."""
+        """Remove all quotes of the contexts `sources` from one context's window."""
         await self._withdraw(
             self.shards.replica_for(context_id), context_id, dict.fromkeys(sources, ())
         )
 
     async def keep_finishing(self) -> None:
-        """Finish the withdrawals of the shards that this node leads. Runs until cancelled."""
+        """Keep retrying the unfinished removals of quotes for the shards that this node leads,
+        until cancelled."""
         while True:
             await asyncio.sleep(FINISH_S)
             for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
@@ -120,12 +129,14 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
-        """Remove the quotes from the contexts of one shard."""
+        """Remove the quotes of the withdrawn contexts from every window in one shard."""
         replica = self.shards.replica(shard)
         sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)
         for each in withdrawals:
             for scope in each.scopes:
                 sources[scope].setdefault(each.context_id, []).extend(each.erased)
+        # This comes first, so that a search in progress cannot add a quote after the scan has
+        # passed.
         accepted(await replica.propose(BeginWithdrawal(self.now_ms(), tuple(sources))))
         await next_slice()
         for scope, gone in sources.items():
