@@ -219,6 +219,9 @@ class Appends(Operations):
     async def _append(
         self, replica: Replica, context_id: str, request: Append, read: ReadWindow | None = None
     ) -> Appended:
+        """Apply the request's settings, and append its messages. `read` is the window read that
+        will follow, whose model can affect the budget."""
+        # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
         call = request.settings
         if_version = await self.settings.apply(
@@ -229,46 +232,57 @@ class Appends(Operations):
             if_version=request.if_version,
             may_create=request.create,
         )
-        if call is not None and call.given != NO_CHANGE:  # It must not begin without them.
+        if call is not None and call.given != NO_CHANGE:
+            # `apply` has created the context if necessary. Should it be purged now, the append must
+            # not create it again without its settings.
             request = replace(request, create=False)
-        if not starts:
-            return await self._append_branch(replica, context_id, request, if_version)
-        # Each branch needs the window of its parent, so it is a command of its own.
-        messages = request.messages
-        part = replace(request, messages=messages[: starts[0]], recall=False)
-        whole = await self._append_branch(replica, context_id, part, if_version)
-        for start, end in pairwise([*starts, len(messages)]):
-            first, parent = messages[start], messages[start].parent or 0
-            if first.seq is not None:
-                parent = max(0, parent + whole.last_seq + 1 - first.seq)
-            key = request.key and f"{request.key} {start}"
-            part = Append(messages[start:end], True, None, whole.last_seq, key=key, parent=parent)
-            recall = end == len(messages) and request.recall
-            part = replace(part, recall=recall, payer=request.payer)
+        if starts:
+            return await self._append_tree(replica, context_id, request, if_version, starts)
+        return await self._append_branch(replica, context_id, request, if_version)
+
+    async def _append_tree(
+        self,
+        replica: Replica,
+        context_id: str,
+        request: Append,
+        if_version: int | None,
+        starts: Sequence[int],
+    ) -> Appended:
+        """Append a batch in which a new branch begins at each index in `starts`.
+
+        Each branch needs the window at its parent, so it is a separate command, and the batch is
+        not atomic.
+        """
+        first = replace(request, messages=request.messages[: starts[0]], recall=False)
+        total = await self._append_branch(replica, context_id, first, if_version)
+        for start, end in pairwise([*starts, len(request.messages)]):
+            branch = _branch_request(request, start, end, total.last_seq)
             try:
-                result = await self._append_branch(replica, context_id, part)
+                result = await self._append_branch(replica, context_id, branch)
             except (Unavailable, Overloaded) as error:
-                # These say that nothing was done, so the first branches would be sent again.
+                # These errors promise that nothing was written, so the client would send the
+                # earlier branches a second time.
                 raise OutcomeUnknown(
                     f"Only the first {start} of the messages were appended. Send the request again "
                     "with its idempotency key, or read the context and append the rest.",
                     retry_after_s=1,
                 ) from error
-            whole = replace(
-                whole,
+            total = replace(
+                total,
                 last_seq=result.last_seq,
                 version=result.version,
-                token_estimate=whole.token_estimate + result.token_estimate,
+                token_estimate=total.token_estimate + result.token_estimate,
                 forced=result.forced,
                 recall=result.recall,
             )
-        return whole
+        return total
 
     async def _append_branch(
         self, replica: Replica, context_id: str, request: Append, if_version: int | None = None
     ) -> Appended:
-        """Append messages of which each follows the one before. `if_version` is that of the
-        request, after its settings have changed the window."""
+        """Append a linear run of messages as one command, retrying if the context changes while
+        the command is prepared. `if_version` replaces the request's own, because applying its
+        settings may have advanced the version."""
         attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
         return await self.proposer.repeat(context_id, attempt)
 
@@ -280,21 +294,39 @@ class Appends(Operations):
         if_version: int | None,
         retry: Retry,
     ) -> Appended:
-        create = (
-            defaults_for(request.model, self.defaults, request.model_family)
-            if request.create
-            else None
-        )
+        """Make one attempt at an append: build its command, and propose it. Raises `Stale` if it
+        must be tried again."""
+        command = await self._build_command(replica, context_id, request, if_version, retry)
+        # Check the lease last, because the answer may be stopped while its command is built.
+        if request.lease:
+            self.answers.check_writer(replica.context(context_id), request.lease)
+        appended = await self._propose(replica, command, retry)
+        # Messages with their own timestamps come from an import, which may not have reached their
+        # source context yet.
+        if any(may_be_derived(each.fields) and not each.at_ms for each in command.messages):
+            await self.check_derived(context_id, appended.first_seq)
+        if appended.recall is not None:
+            self.recaller.counts.add(appended.recall)
+        if not request.create:
+            return appended
+        config = require_context(replica, context_id).meta.config
+        return replace(appended, budget=(config.token_budget, config.tokenizer))
+
+    async def _build_command(
+        self,
+        replica: Replica,
+        context_id: str,
+        request: Append,
+        if_version: int | None,
+        retry: Retry,
+    ) -> AppendMessages:
+        """Build an append's command with everything that replicas cannot compute while applying
+        it: token counts, the window of another branch, and candidates for recall."""
+        create = None
+        if request.create:
+            create = defaults_for(request.model, self.defaults, request.model_family)
         config = await self._find_config(replica, context_id, create)
-        strategy, has_key = (
-            strategy_for(config.policy, replica.machine.policies),
-            request.key is not None,
-        )
-        context = replica.machine.contexts.get(context_id)
-        tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
-        messages = await self.preparer.make(
-            request.messages, config.tokenizer, has_key, config.model, strategy, tools
-        )
+        messages = await self._prepare_messages(replica, context_id, request, config)
         context = replica.machine.contexts.get(context_id)
         if context is not None and context.meta.opened:
             # This append may close a streaming message, whose token counts must be exact by then.
@@ -317,24 +349,25 @@ class Appends(Operations):
         )
         if _may_name_parent(request, context):
             command = await self._with_parent(replica, command, request, retry)
+        # The provider's count is compared with the current window, so it must be for this branch.
         if request.messages[-1].billed_tokens and context is not None and command.parent is None:
             extra = answered_extra(context, request.messages, messages)
             command = replace(command, extra_tokens=extra)
         if request.recall or recall_for(config.policy, replica.machine.policies):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
-        if request.lease:
-            self.answers.check_writer(replica.context(context_id), request.lease)
-        appended = await self._propose(replica, command, retry)
-        # Messages with their own timestamps come from an import, which may not have reached their
-        # source context yet.
-        if any(may_be_derived(each.fields) and not each.at_ms for each in messages):
-            await self.check_derived(context_id, appended.first_seq)
-        if appended.recall is not None:
-            self.recaller.counts.add(appended.recall)
-        if create is None:
-            return appended
-        config = require_context(replica, context_id).meta.config
-        return replace(appended, budget=(config.token_budget, config.tokenizer))
+        return command
+
+    async def _prepare_messages(
+        self, replica: Replica, context_id: str, request: Append, config: Config
+    ) -> tuple[PreparedMessage, ...]:
+        """Count and encode the request's messages for the context's model, policy and tools."""
+        strategy = strategy_for(config.policy, replica.machine.policies)
+        context = replica.machine.contexts.get(context_id)
+        tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
+        has_key = request.key is not None
+        return await self.preparer.make(
+            request.messages, config.tokenizer, has_key, config.model, strategy, tools
+        )
 
     async def _find_config(
         self, replica: Replica, context_id: str, create: Defaults | None
@@ -445,7 +478,28 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
     return starts
 
 
+def _branch_request(request: Append, start: int, end: int, last_seq: int) -> Append:
+    """Build the request that appends one branch of a batch, its messages [start, end), to a history
+    that ends at `last_seq`."""
+    first = request.messages[start]
+    parent = first.parent or 0
+    if first.seq is not None:
+        # The message gets a new seq here, so shift its parent by the same amount.
+        parent = max(0, parent + last_seq + 1 - first.seq)
+    return Append(
+        request.messages[start:end],
+        batch=True,
+        if_seq=last_seq,  # Another append between two branches would shift the seqs.
+        key=request.key and f"{request.key} {start}",
+        parent=parent,
+        recall=end == len(request.messages) and request.recall,
+        payer=request.payer,
+    )
+
+
 def _may_name_parent(request: Append, context: Context | None) -> bool:
+    """Return whether the messages may belong on another branch: they name a parent, or answer a
+    window from before the last branch switch."""
     first = request.messages[0]
     if request.parent is not None or request.replaces is not None or first.parent is not None:
         return True

@@ -167,7 +167,30 @@ class WindowReads(Operations):
 
     async def read_on(self, replica: Replica, context_id: str, request: ReadWindow) -> WindowJson:
         """Read a window from this replica's current state, without waiting for a read barrier."""
-        cache = self.cache
+        entry = self._cache_entry(replica, context_id, request)
+        try:
+            context = require_context(replica, context_id)
+            if context.meta.sharing.received_in:
+                context = await self.withdrawals.confine(replica, context_id)
+            # Reserve memory before taking the lock. The other order could deadlock with a read that
+            # holds the memory and waits for the lock.
+            if size := _whole_window_bytes(entry, context, request):
+                await reserve_memory(size)
+            # Of concurrent reads, the first renders the window and the others reuse its output.
+            async with entry.lock:
+                if size and _needs_items(entry, require_context(replica, context_id), request):
+                    await replica.load_window(context_id)
+                version = await self._render(replica, context_id, request, entry)
+                return self._response(entry.rendered, request, version)
+        except ContextNotFound:
+            self.cache.forget(context_id)
+            raise
+        finally:
+            self.cache.account(entry)
+
+    def _cache_entry(self, replica: Replica, context_id: str, request: ReadWindow) -> Entry:
+        """Return the cache entry for a read. A past version gets a temporary entry, so that it does
+        not displace the current window."""
         variant = Variant(
             request.format,
             request.model,
@@ -177,83 +200,81 @@ class WindowReads(Operations):
             has_segments=request.has_segments,
             has_cache_marks=request.has_cache_marks,
         )
-        if request.at_version is None:
-            entry = cache.entry(replica.shard, context_id, variant)
-        else:
-            entry = Entry(replica.shard, context_id, RenderedWindow(variant))
-        try:
-            if (context := require_context(replica, context_id)).meta.sharing.received_in:
-                context = await self.withdrawals.confine(replica, context_id)
-            # Before the lock: a read that waits for the lock may hold the memory.
-            if size := _whole_window_bytes(entry, context, request):
-                await reserve_memory(size)
-            # Reads that wait here find the window rendered.
-            async with entry.lock:
-                if size and _needs_items(entry, require_context(replica, context_id), request):
-                    await replica.load_window(context_id)
-                version = await self._render(replica, context_id, request, entry)
-                document = entry.rendered.document
-                assert document is not None
-                if request.etag is not None and _has_tag(request.etag, document.etag):
-                    return WindowJson(None, document.etag, version)
-                _check_files(entry.rendered.file_bytes)
-                pieces, is_patch = document.render(request.base)
-                cache.counts.patches += is_patch
-                return WindowJson(pieces, document.etag, version, entry.rendered.file_keys)
-        except ContextNotFound:
-            cache.forget(context_id)
-            raise
-        finally:
-            cache.account(entry)
+        if request.at_version is not None:
+            return Entry(replica.shard, context_id, RenderedWindow(variant))
+        return self.cache.entry(replica.shard, context_id, variant)
+
+    def _response(self, rendered: RenderedWindow, request: ReadWindow, version: int) -> WindowJson:
+        """Build the response from a rendered window, leaving out what the client already has."""
+        document = rendered.document
+        assert document is not None
+        if request.etag is not None and _has_tag(request.etag, document.etag):
+            return WindowJson(None, document.etag, version)
+        _check_files(rendered.file_bytes)
+        pieces, is_patch = document.render(request.base)
+        self.cache.counts.patches += is_patch
+        return WindowJson(pieces, document.etag, version, rendered.file_keys)
 
     async def _render(
         self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
     ) -> int:
-        """Give the entry the document that the request asks for. Returns the window's version."""
-        counts, rendered = self.cache.counts, entry.rendered
-        model = request.model_family or request.model
-        # The items of other reads are in memory anyway. These need only the new ones.
-        counts_new_items = request.at_version is None and not request.explain
+        """Bring the entry's rendered window up to date for a request, and return its version.
+
+        The loop starts over if the window must first be loaded, if it turns out to be too large for
+        the requested model, or if new messages invalidate the cached output.
+        """
+        model = request.model_family or request.model or ""
+        # To see whether the window fits another model, counting its new items is usually enough.
+        # Past and explained windows have all their items in memory anyway.
+        counts_all = request.at_version is not None or request.explain
         while True:
             context = _checked_context(replica, context_id, request.if_version)
             stamp = None if request.explain else _stamp(replica, context, request.budget_tokens)
             if stamp is not None and stamp == entry.stamp:
-                counts.hits += 1
+                self.cache.counts.hits += 1
                 return context.meta.version
+            # Clear the stamp first, so that a cancelled read leaves no half-updated cache hit.
             entry.stamp, epoch = None, context.epoch
+
             view = await self._view(replica, context, request, entry)
-            is_in_doubt = may_exceed(view, model)
-            is_refitted = is_in_doubt and (
-                not counts_new_items or entry.other_count.exceeds(view.epoch)
-            )
-            is_copied = view.window is context.window and (is_refitted or request.explain)
-            if is_copied and context.window.unloaded.unread_count > LONG_ITEMS:
-                await replica.load_window(context_id)  # The cache may have dropped the items again.
+            may_overflow = may_exceed(view, model)
+            must_fit = may_overflow and (counts_all or entry.other_count.exceeds(view.epoch))
+            if (must_fit or request.explain) and _is_slow_to_copy(view, context):
+                await replica.load_window(context_id)
                 continue
-            if is_refitted:
+            if must_fit:
                 view, entry.recounted = await fitted_to_model(
-                    view, model or "", self.preparer, entry.recounted
+                    view, model, self.preparer, entry.recounted
                 )
-                is_in_doubt = False
             if request.explain:
                 view = view.copy()
-                metadata = await _explained(replica, context, view)
-            elif request.at_version is not None:
-                metadata = await in_thread(view.metadata)  # It hashes the whole prefix.
-            else:
-                metadata = view.metadata()
-            items = view.window.items_from(rendered.resume(view.epoch, metadata))
-            # The context may change from here on.
-            if is_in_doubt and not await _fits(entry.other_count, view, model or "", self.preparer):
-                counts_new_items = False
-                continue
-            was_begun = rendered.is_begun
-            bodies = [item.body for item in with_hints(items, view.preamble.tools)]
-            if await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
-                counts.hits += was_begun
-                counts.writes_from_nothing += not was_begun
+
+            metadata = await _metadata(replica, context, request, view)
+            # Take the items now: the view may share the live window, which changes during awaits.
+            items = view.window.items_from(entry.rendered.resume(view.epoch, metadata))
+            must_check = may_overflow and not must_fit
+            if must_check and not await _fits(entry.other_count, view, model, self.preparer):
+                counts_all = True
+            elif await self._render_items(entry.rendered, view, metadata, items):
                 entry.stamp, entry.epoch = stamp, epoch
                 return view.version
+
+    async def _render_items(
+        self,
+        rendered: RenderedWindow,
+        view: WindowView,
+        metadata: WindowMetadata,
+        items: Sequence[Item],
+    ) -> bool:
+        """Add new items to a rendered window, and count the cache hit or miss. Returns False if the
+        window must be rendered again from its start."""
+        is_hit = rendered.is_begun
+        bodies = [item.body for item in with_hints(items, view.preamble.tools)]
+        if not await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
+            return False
+        self.cache.counts.hits += is_hit
+        self.cache.counts.writes_from_nothing += not is_hit
+        return True
 
     async def _view(
         self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
@@ -539,6 +560,11 @@ def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
+def _is_slow_to_copy(view: WindowView, context: Context) -> bool:
+    """Return whether copying the view would block the event loop to read many items from disk."""
+    return view.window is context.window and context.window.unloaded.unread_count > LONG_ITEMS
+
+
 def _checked_context(replica: Replica, context_id: str, if_version: int | None) -> Context:
     context = require_context(replica, context_id)
     meta = context.meta
@@ -577,6 +603,18 @@ def _has_tag(if_none_match: str, tag: str) -> bool:
         return True
     given = [each.strip().removeprefix("W/") for each in if_none_match.split(",")]
     return tag in given or given == ["*"]
+
+
+async def _metadata(
+    replica: Replica, context: Context, request: ReadWindow, view: WindowView
+) -> WindowMetadata:
+    """Compute a read's metadata. For a plain read of the current window this must not suspend,
+    because its view is not a copy."""
+    if request.explain:
+        return await _explained(replica, context, view)
+    if request.at_version is not None:
+        return await in_thread(view.metadata)  # It hashes the whole prefix.
+    return view.metadata()
 
 
 async def _explained(replica: Replica, context: Context, view: WindowView) -> WindowMetadata:
