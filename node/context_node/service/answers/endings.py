@@ -79,7 +79,7 @@ class Endings:
         empty = NewMessage("assistant", [{"type": "text", "text": ""}], {ENDING: ending})
         return (await self.appends.append(live.id, Append([empty], if_version=version))).last_seq
 
-    async def uncover(self, live: LiveContext, seq: int) -> None:
+    async def restore_previous_answer(self, live: LiveContext, seq: int) -> None:
         """Switch back to the previous answer if message `seq` is an empty answer that replaced it,
         as happens after a failed regeneration."""
         meta = require_context(live.replica, live.id).meta

@@ -233,7 +233,7 @@ class Leases(Operations):
                 if ending is not None and _turn_of(lease_id) and not (drafts or lease.is_revoked):
                     lease.seq = await self.endings.mark(live, lease.seq, ending)
                 if not lease.is_revoked:
-                    await self.endings.uncover(live, lease.seq)
+                    await self.endings.restore_previous_answer(live, lease.seq)
                 lease.status, lease.idle_ticks = "lost", 0
                 return live.notify()
         raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)

@@ -101,7 +101,7 @@ class LiveText(Operations):
             live = self.answers.of(replica, context_id)
         if seq not in live.drafts:
             raise MessageNotFound(
-                f'Message {seq} is no draft. A draft is saved with "open": true and the metadata'
+                f'Message {seq} is not a draft. A draft is saved with "open": true and the metadata'
                 ' "unfinished": true, until it ends or is erased.',
                 seq=seq,
             )

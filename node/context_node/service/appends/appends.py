@@ -128,7 +128,7 @@ class Appends(Operations):
         `IdempotencyConflict`, `SettingsNeeded`, and `OutcomeUnknown` if they may still be appended.
         """
         replica = self.shards.replica_for(context_id)
-        async with nullcontext() if request.settings is None else self.settings.turn(context_id):
+        async with nullcontext() if request.settings is None else self.settings.lock(context_id):
             return await self._append(replica, context_id, request)
 
     @write(On.SHARD_LEADER)
@@ -144,7 +144,7 @@ class Appends(Operations):
             timeout_s = min(timeout_s, self.router.wait_s_max)
         until_s = asyncio.get_running_loop().time() + timeout_s
         replica = self.shards.replica_for(context_id)
-        async with nullcontext() if request.settings is None else self.settings.turn(context_id):
+        async with nullcontext() if request.settings is None else self.settings.lock(context_id):
             appended = await self._append(replica, context_id, request, read)
             window = self._window(replica, context_id, request.settings, read)
             return await self._stepped(context_id, appended, window, until_s)
@@ -159,7 +159,7 @@ class Appends(Operations):
         Raises `SettingsNeeded` for an unknown settings hash, and the errors of
         `WindowReads.window`.
         """
-        async with self.settings.turn(context_id):
+        async with self.settings.lock(context_id):
             replica, context = await find_context(self.shards, context_id)
             if may_write and context.meta.status == ACTIVE:
                 if_version = await self.settings.apply(

@@ -1,6 +1,6 @@
 """Applies a context's settings: its own from a PUT, and overrides sent with an append or a read.
 
-    async with settings.turn(context_id):
+    async with settings.lock(context_id):
         if_version = await settings.apply(replica, context_id, call, if_version=if_version)
         ...    # append, and read the window
 
@@ -68,7 +68,7 @@ from context_windows.window.window import Window
 
 NO_CHANGE = PutContext()
 
-_BESIDE_WINDOW = dict.fromkeys(("metadata", "default_metadata", "retention", "key"))
+_NON_WINDOW_FIELDS = dict.fromkeys(("metadata", "default_metadata", "retention", "key"))
 
 
 @dataclass(kw_only=True, eq=False)
@@ -82,12 +82,12 @@ class ContextSettings:
     defaults: Defaults
     rules: Rules
     now_ms: Callable[[], int]
-    _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
-    def turn(self, context_id: str) -> asyncio.Lock:
+    def lock(self, context_id: str) -> asyncio.Lock:
         """Return the lock on a context's settings. Hold it from `apply` until the window has been
         read."""
-        return self._turns.setdefault(context_id, asyncio.Lock())
+        return self._locks.setdefault(context_id, asyncio.Lock())
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
         """Build the command that stores these settings. Token counts and the new window are added
@@ -116,7 +116,7 @@ class ContextSettings:
             sets_model=request.model is not None,
             default_metadata=encode_json(defaults) if defaults else None,
             retention=request.retention,
-            sets_window=replace(request, **_BESIDE_WINDOW) != NO_CHANGE,
+            sets_window=replace(request, **_NON_WINDOW_FIELDS) != NO_CHANGE,
         )
 
     async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
@@ -140,7 +140,7 @@ class ContextSettings:
                     raise  # With a key it may be a retry, which gets its first result.
             return cast(Put, accepted(await replica.propose(command))).created
 
-        async with self.turn(context_id), self.withdrawals.awaited(replica, [context_id]):
+        async with self.lock(context_id), self.withdrawals.awaited(replica, [context_id]):
             return await self.proposer.repeat(context_id, attempt)
 
     def are_in_force(
@@ -325,8 +325,7 @@ def _check_room_for_default(config: Config, preamble: Preamble) -> None:
 def settings_needed() -> SettingsNeeded:
     """Build the error for a request whose `settings_hash` does not match the context's settings."""
     return SettingsNeeded(
-        "The context has other settings than settings_hash names; send the request again with"
-        " settings."
+        "settings_hash does not match the context's settings; send the request again with settings."
     )
 
 

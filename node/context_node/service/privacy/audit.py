@@ -55,7 +55,7 @@ class Audit(Operations):
         except (ApiError, TimeoutError):
             fields = {"action": event.action, "request_id": event.actor.request_id}
             logger.warning(
-                "an audit event may be only in this log",
+                "an audit event was logged, but may be missing from the audit trail",
                 extra={"event": "audit_not_stored", **fields},
             )
 

@@ -152,12 +152,14 @@ class Recaller:
         try:
             async with asyncio.timeout(self.timeout_s):
                 plan = replica.plan(context, command.rules)
-                search = _describe(context, plan, command, question, settings)
-                has_had = search.has_profile or context.meta.sharing.has_no_profile
-                if not is_searched and (has_had or peers is None):
+                search = _plan_search(context, plan, command, question, settings)
+                skips_profile = search.has_profile or context.meta.sharing.has_no_profile
+                if not is_searched and (skips_profile or peers is None):
                     return command
                 own = search if is_searched else None
-                found = await self._find(replica, context, own, asking, needs_profile=not has_had)
+                found = await self._find(
+                    replica, context, own, asking, needs_profile=not skips_profile
+                )
         except TimeoutError:
             found = Candidates("timeout")
         except ArchiveUnavailable:
@@ -304,7 +306,7 @@ def _without_copies(said: Iterable[Said]) -> Iterable[Said]:
     return {(each.seq, each.at, each.text): each for each in said}.values()
 
 
-def _describe(
+def _plan_search(
     context: Context, plan: Plan, command: AppendMessages, question: str, settings: Recall
 ) -> _Search:
     window, meta, parent = context.window, context.meta, command.parent

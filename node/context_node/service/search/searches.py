@@ -186,7 +186,7 @@ class Searches(Operations):
         """Raises `ContextNotFound` unless a context may recall from the other one."""
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
-            text = "The scope of this context's recall has no context with this id."
+            text = "There is no context with this id in the recall scope."
             raise ContextNotFound(text, id=other_id)
         return peers
 

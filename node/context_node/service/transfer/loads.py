@@ -143,7 +143,7 @@ class _LoadChecker:
     async def _ended(self, end: ContextEnd) -> ContextEnd:
         """Validate a context's final record against its rows, and return it adapted to this
         shard."""
-        _require(shard_for(end.id, self._shards) == self._replica.shard, "it is of another shard")
+        _require(shard_for(end.id, self._shards) == self._replica.shard, "wrong shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
             is_new = end.id not in self._ids and self._store.context_by_id(end.id) is None
             _require(is_new, "its id occurs twice")
@@ -274,7 +274,7 @@ class Loads(Operations):
         if (load := replica.machine.uploads.get(name.encode())) is None:
             raise Stale(INTERRUPTED, retry_after_s=1)
         if completion.end.id != context_id:
-            raise Unprocessable("The record is of another context.")
+            raise Unprocessable("The record belongs to another context.")
         check_patched(completion.patched)
         checker = _LoadChecker(replica, self.shards.count, load)
         try:

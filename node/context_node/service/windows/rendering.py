@@ -125,7 +125,7 @@ class Variant(NamedTuple):
         return ending[:-1] + b"," + _encode(metadata)[1:]
 
 
-class Member(NamedTuple):
+class JsonField(NamedTuple):
     """A top-level JSON field, such as `tools`, that a patch either leaves alone or replaces
     entirely."""
 
@@ -133,9 +133,9 @@ class Member(NamedTuple):
     digest: bytes
 
 
-def member(name: str, json: bytes) -> Member:
+def json_field(name: str, json: bytes) -> JsonField:
     """Pair a top-level field's JSON value with a digest of its name and value."""
-    return Member(json, _chained(_empty_digest(name), json))
+    return JsonField(json, _chained(_empty_digest(name), json))
 
 
 class Elements:
@@ -268,15 +268,15 @@ class Document:
     the fields that are sent either way."""
 
     def __init__(
-        self, arrays: Sequence[Array], members: Mapping[str, Member], metadata: bytes
+        self, arrays: Sequence[Array], fields: Mapping[str, JsonField], metadata: bytes
     ) -> None:
         self._arrays = arrays
         # Sorted, because their order depends on earlier reads, and all nodes must return the same
         # bytes (W5).
-        self._members = sorted(members.items())
+        self._fields = sorted(fields.items())
         self._metadata = metadata
         digests = [each.digest(each.count) for each in arrays]
-        digests += [each.digest for _, each in self._members]
+        digests += [each.digest for _, each in self._fields]
         self.etag = f'"{blake2b(b"".join([*digests, metadata]), digest_size=12).hexdigest()}"'
 
     def render(self, base: str | None) -> tuple[list[bytes], bool]:
@@ -290,7 +290,7 @@ class Document:
             pieces += [b'"%b":[' % array.name, *array.read(count), b"],"]
             if count:
                 keep.append(b'"%b":%d' % (array.name, count))
-        for name, (json, digest) in self._members:
+        for name, (json, digest) in self._fields:
             if (0, digest) in prefixes:
                 keep.append(b'"%b":true' % name.encode())
             else:
@@ -307,7 +307,7 @@ class Document:
 
     def _base(self) -> bytes:
         prefixes = [prefix for array in self._arrays for prefix in array.prefixes()]
-        prefixes += [(0, each.digest) for _, each in self._members]
+        prefixes += [(0, each.digest) for _, each in self._fields]
         packed = b"".join([_PREFIX.pack(*prefix) for prefix in prefixes])
         return urlsafe_b64encode(packed).rstrip(b"=") or b"none"
 
@@ -315,7 +315,7 @@ class Document:
 class _Encoded(NamedTuple):
     """One section of a provider's request, with each field and array element encoded as JSON."""
 
-    members: dict[str, Member]
+    fields: dict[str, JsonField]
     elements: Sequence[bytes]
     omitted: Sequence[bytes]
 
@@ -343,22 +343,22 @@ class RenderedWindow:
         self._writer: formats.Writer | None = None
         self._position = 0
         """The number of leading items whose output is final, and need not be rendered again."""
-        self._members: dict[str, Member] = {}
+        self._fields: dict[str, JsonField] = {}
         self._elements = Elements("messages")
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
         """The keys that identify the file placeholders in the document."""
-        self._settled_keys: frozenset[str] = frozenset()
-        self._settled_file_bytes = 0
+        self._finalized_keys: frozenset[str] = frozenset()
+        self._finalized_file_bytes = 0
 
     @property
     def size_bytes(self) -> int:
         """The estimated memory use of this rendered window."""
-        members = sum(len(each.json) for each in self._members.values())
+        fields = sum(len(each.json) for each in self._fields.values())
         writer = 0 if self._writer is None else self._writer.size_bytes
         arrays = self._elements.size_bytes + self._omitted.size_bytes
-        return arrays + members + writer + self._rest_bytes
+        return arrays + fields + writer + self._rest_bytes
 
     @property
     def can_pack(self) -> bool:
@@ -402,7 +402,7 @@ class RenderedWindow:
         change. Returns False if earlier output became invalid; the caller must then start again
         with `resume`.
         """
-        self.file_keys = self._settled_keys
+        self.file_keys = self._finalized_keys
         if self.variant.format == formats.PARTS:
             await self._render_parts(metadata, preamble, bodies, sealed_count)
             return True
@@ -452,7 +452,7 @@ class RenderedWindow:
         if not self._position:
             self._writer = formats.begin(formats.PARTS)
             settings = preamble_settings(preamble).items()
-            self._members = {name: member(name, json) for name, json in settings}
+            self._fields = {name: json_field(name, json) for name, json in settings}
         sealed, start = bodies[: max(0, sealed_count - self._position)], 0
         while start < len(sealed):
             if start:
@@ -469,32 +469,32 @@ class RenderedWindow:
         if not self.file_keys:
             return encoded
         shown = partial(for_clients, keys=self.file_keys, references_to=self.variant.references_to)
-        members = {name: member(name, shown(each.json)) for name, each in encoded.members.items()}
-        return _Encoded(members, [*map(shown, encoded.elements)], encoded.omitted)
+        fields = {name: json_field(name, shown(each.json)) for name, each in encoded.fields.items()}
+        return _Encoded(fields, [*map(shown, encoded.elements)], encoded.omitted)
 
     def _file_bytes(self, encoded: _Encoded) -> int:
-        texts = [*encoded.elements, *(each.json for each in encoded.members.values())]
+        texts = [*encoded.elements, *(each.json for each in encoded.fields.values())]
         return sum([inline_bytes(text, self.file_keys) for text in texts])
 
     def _finalize(self, finalized: _Encoded, item_count: int) -> None:
         if self.file_keys:
             finalized = self._for_clients(finalized)
             if size := self._file_bytes(finalized):
-                self._settled_keys = self.file_keys
-                self._settled_file_bytes += size
+                self._finalized_keys = self.file_keys
+                self._finalized_file_bytes += size
         self._position += item_count
-        self._members.update(finalized.members)
+        self._fields.update(finalized.fields)
         self._elements.extend(finalized.elements)
         self._omitted.extend(finalized.omitted)
 
     def _finish(self, arrays: Sequence[Array], rest: _Encoded, metadata: bytes) -> None:
-        members = (each.json for each in rest.members.values())
-        texts = [metadata, *rest.elements, *rest.omitted, *members]
+        fields = (each.json for each in rest.fields.values())
+        texts = [metadata, *rest.elements, *rest.omitted, *fields]
         self._rest_bytes = sum(map(len, texts)) + 100 * (len(texts) + len(self.file_keys))
-        self.file_bytes = self._settled_file_bytes
+        self.file_bytes = self._finalized_file_bytes
         if self.file_keys:
             self.file_bytes += self._file_bytes(rest)
-        self.document = Document(arrays, self._members | rest.members, metadata)
+        self.document = Document(arrays, self._fields | rest.fields, metadata)
 
 
 def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
@@ -535,8 +535,8 @@ def _write(
 
 
 def _encoded(written: formats.Written) -> _Encoded:
-    members = {name: member(name, _encode(value)) for name, value in written.fields.items()}
-    return _Encoded(members, [*map(_encode, written.elements)], [*map(_encode, written.omitted)])
+    fields = {name: json_field(name, _encode(value)) for name, value in written.fields.items()}
+    return _Encoded(fields, [*map(_encode, written.elements)], [*map(_encode, written.omitted)])
 
 
 def _chained(digest: bytes, element: bytes) -> bytes:

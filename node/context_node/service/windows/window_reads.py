@@ -474,7 +474,7 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
     count.position += len(sealed)
     count.tokens += sum(item.tokens for item in sealed)
     sizes = count.sizes.sent_in(view.format)
-    count.has_exceeded = tokens > messages_budget(_as_if(meta, wanted, sizes))
+    count.has_exceeded = tokens > messages_budget(_with_model(meta, wanted, sizes))
     return not count.has_exceeded
 
 
@@ -491,7 +491,7 @@ async def fitted_to_model(
     fresh = dict(zip(new, await _recounted(new, wanted, view.preamble, preparer), strict=True))
     counted = {item: fresh.get(item) or last.items[item] for item in view.window.items}
     last = last._replace(items=counted, size_bytes=2 * items_bytes(view.window))
-    meta = _as_if(view.meta, wanted, sizes := last.sizes.sent_in(view.format))
+    meta = _with_model(view.meta, wanted, sizes := last.sizes.sent_in(view.format))
     items = [counted[item] for item in view.window.items]
     if sum(item.tokens for item in items) <= messages_budget(meta):
         return view, last
@@ -520,7 +520,7 @@ async def _recounted(
     )
 
 
-def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
+def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
     """Return a copy of a context's record with another model's budget, tokenizer and token
     costs."""
     config = replace(
@@ -580,7 +580,7 @@ def _checked_context(replica: Replica, context_id: str, if_version: int | None) 
 def _check_files(size: int) -> None:
     if size > WINDOW_FILE_BYTES_MAX:
         raise Unprocessable(
-            f"The files of the window have {size} bytes in base64, and may have"
+            f"The window's files take {size} bytes in base64, above the limit of"
             f" {WINDOW_FILE_BYTES_MAX}; read it in a provider's format, or with media=reference.",
             field="media",
             bytes_max=WINDOW_FILE_BYTES_MAX,
