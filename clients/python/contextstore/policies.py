@@ -44,26 +44,28 @@ class ClearToolResultsOption(TypedDict, total=False):
     exclude_tools: list[str]
     """Names of tools whose results stay."""
     clear_at_least: int
-    """Nothing is cleared if that gains fewer tokens; by default 0."""
+    """Clear results only if that frees at least this many tokens; by default 0."""
 
 
 class StrategyConfig(TypedDict, total=False):
     """The settings of all strategies."""
 
     keep_first: int
-    """Number of first messages that stay, without system messages; 0 (the default) to 100."""
+    """The number of messages at the start of the chat that always stay, not counting system
+    messages; 0 (the default) to 100."""
     keep_question: bool
-    """Whether those are shortened before a long last user message is."""
+    """Whether the `keep_first` messages are shortened before a long last user message is."""
     identifiers: bool
-    """Whether the window keeps a list of the ids, paths and the like in what has left it."""
+    """Whether the window keeps a list of the ids, paths and similar values from removed
+    messages."""
     compress: Literal["json", "toon"] | None
     """Tool results in the window become minified JSON, or the smaller of that and TOON."""
     skip_parts: SkipPartsOption | None
-    """Leaves parts out of old messages before turns leave."""
+    """Removes parts of old messages before whole turns are removed."""
     clear_media: bool | ClearMediaOption
-    """Replaces old images, files, sound and video with a note before turns leave."""
+    """Replaces old images, files, audio and video with a note before whole turns are removed."""
     clear_tool_results: bool | ClearToolResultsOption
-    """Replaces old results of tools with a placeholder before turns leave."""
+    """Replaces old tool results with a placeholder before whole turns are removed."""
 
 
 class AutoConfig(StrategyConfig, total=False):
@@ -71,8 +73,8 @@ class AutoConfig(StrategyConfig, total=False):
     whole. `identifiers` is true by default."""
 
     cache_lifetime_s: int
-    """After a longer pause between two messages, the window is compacted early. This is off by
-    default; 300 suits a coding agent."""
+    """The lifetime of the provider's prompt cache. After a longer pause between two messages, the
+    window is compacted early. This is off by default; 300 suits a coding agent."""
     exclude_tools: list[str]
     """Names of tools whose results stay, such as one that loads a skill."""
 
@@ -81,7 +83,8 @@ class LastNConfig(StrategyConfig, total=False):
     """Removes the oldest turns."""
 
     limit: int | None
-    """Maximum number of messages, 1 to 1,000,000, without pinned prefix and last question."""
+    """Maximum number of messages, 1 to 1,000,000, not counting the pinned prefix and the last
+    question."""
 
 
 class SemanticConfig(LastNConfig, total=False):
@@ -98,7 +101,8 @@ class SkipPartsConfig(StrategyConfig, total=False):
     keep_last: int
     """Number of newest messages that stay whole; by default 0."""
     limit: int | None
-    """As in `LastNConfig`."""
+    """Maximum number of messages, 1 to 1,000,000, not counting the pinned prefix and the last
+    question."""
 
 
 class ManualConfig(StrategyConfig, total=False):
@@ -109,11 +113,12 @@ class CompactorConfig(StrategyConfig, total=False):
     """The limits of `summarize` and `webhook`."""
 
     max_tokens: int
-    """Maximum size of the replacement, 16 to 100,000; by default 1,000."""
+    """Maximum size in tokens of the summary or the webhook's result, 16 to 100,000; by default
+    1,000."""
     timeout_s: float
-    """Seconds for one run, 0.1 to 3,600; by default 60."""
+    """The timeout of one compaction in seconds, 0.1 to 3,600; by default 60."""
     runs_per_hour: int
-    """Maximum for one context, 1 to 10,000; by default 30."""
+    """Maximum number of compactions per hour for one context, 1 to 10,000; by default 30."""
 
 
 class SummarizeConfig(CompactorConfig, total=False):
@@ -126,15 +131,16 @@ class SummarizeConfig(CompactorConfig, total=False):
     api: Literal["openai", "anthropic"]
     """The protocol of the endpoint; by default `openai`."""
     key: str | None
-    """The name of a file in the nodes' `compactor_keys_dir`, never the key itself."""
+    """The name of the file with the model's API key, in the nodes' `compactor_keys_dir`. Never give
+    the key itself."""
     prompt: str | None
     """Instructions that replace the built-in ones."""
     parameters: dict[str, Any]
-    """More members for the body of the request, such as `temperature`."""
+    """Additional fields for the request to the model, such as `temperature`."""
 
 
 class WebhookConfig(CompactorConfig, total=False):
-    """Asks your HTTP endpoint for a replacement."""
+    """Asks your HTTP endpoint for the messages that replace the oldest turns."""
 
     url: Required[str]
     """The URL of the endpoint."""
@@ -146,15 +152,18 @@ class Recall(TypedDict, total=False):
     """Brings back messages that have left the window, as a block before a user's message."""
 
     when: Literal["asked", "auto", "always"]
-    """By default `auto`. With `asked`, only for an append with `recall=True`."""
+    """When to recall earlier messages; by default `auto`. With `asked`, only an append with
+    `recall=True` does."""
     tokens: int
-    """Maximum size of a block, 64 to 32,000; by default it follows the budget."""
+    """Maximum size of one block of recalled messages, 64 to 32,000 tokens. The default depends on
+    the budget."""
     ratio: float
-    """`auto` recalls if the best match outside the window scores more than so many times as much as
-    the best one in it. By default it is 1.5, and 1 from a budget of 8,000 on."""
+    """With `auto`, messages are recalled if the best match outside the window outscores the best
+    match inside it by more than this factor. The default is 1.5, or 1 for budgets of 8,000 tokens
+    and more."""
     scope: str
-    """A key of the metadata, such as `user`: open with that user's profile, and recall also from
-    the contexts with the same value."""
+    """The metadata field that identifies a user, such as `user`. Windows then start with that
+    user's profile, and recall also searches the user's other contexts."""
 
 
 class _WithRecall(TypedDict, total=False):
@@ -216,5 +225,5 @@ Policy: TypeAlias = (
 
 
 def policy_named(name: str) -> dict[str, str]:
-    """The policy that a string stands for, as the HTTP API takes it."""
+    """Convert the name of a strategy or a stored policy to the object that the HTTP API expects."""
     return {"strategy": name} if name in SIMPLE_STRATEGIES else {"ref": name}

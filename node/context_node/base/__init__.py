@@ -1,4 +1,4 @@
-"""What every other package may use.
+"""Shared foundations that every other package of the node may import.
 
 - `config`: the settings of a node, and where they come from.
 - `security`: API keys, cluster secrets and TLS certificates.

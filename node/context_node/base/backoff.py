@@ -10,7 +10,7 @@ deterministic, and a pause can be stored in the log.
 from dataclasses import dataclass
 
 _DOUBLINGS_MAX = 64
-"""A float overflows after 1,023 doublings, and an outage may last longer."""
+"""Caps the exponent, because in a long outage a float would overflow after 1,023 doublings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +21,8 @@ class Backoff:
     max_s: float
 
     def pause_s(self, retry: int, jitter: float = 1.0) -> float:
-        """The seconds to wait before retry number `retry`, which is 0 after the first failure.
+        """Return the seconds to wait before retry number `retry`, which is 0 after the first
+        failure.
 
         `jitter` in [0, 1] scales the pause from its half to its whole. A random one keeps callers
         that failed together from retrying together ("equal jitter" in Marc Brooker, "Exponential

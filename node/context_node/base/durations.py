@@ -4,34 +4,37 @@ import re
 from typing import Final
 
 DURATION_S_MAX: Final = 200 * 365 * 86_400
-"""A longer duration counts as this one, so that neither dates nor Kubernetes' timers overflow."""
+"""Longer durations are capped at this value, so that neither dates nor Kubernetes' timers
+overflow."""
 
 DURATION_CHARS_MAX: Final = 64
 
 AGE_UNIT: Final = "(s|min|h|d|w)"
-"""The units of an age at which data is deleted. Someone who took `m` for months would lose it."""
+"""The units allowed in a retention period. `m` is excluded, because a user who took it for months
+would lose data."""
 
 AGE_HINT: Final = "There is no unit m: write 6min for six minutes, or 180d for six months"
 AGE_UNITS: Final = f"a number with s, min, h, d or w, such as 12h or 30d. {AGE_HINT}"
 
 RETENTION_PATTERN: Final = f"^(forever|(0+{AGE_UNIT})*0*[1-9][0-9]*{AGE_UNIT}([0-9]+{AGE_UNIT})*)$"
-"""`forever`, or an age above zero."""
+"""Matches a valid retention period: `forever`, or a duration above zero."""
 
 STORED_RETENTION_PATTERN: Final = f"^(forever|([1-9][0-9]{{0,8}}{AGE_UNIT}){{1,5}})$"
-"""The spellings in logs and records. Nodes of 0.2 understand no others."""
+"""Matches the retention periods that may be stored. Nodes of version 0.2 understand no other
+spellings."""
 
 _UNITS_S: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 def parse_duration_s(text: str) -> int:
-    """The seconds of a valid duration; 0 for an empty one."""
+    """Convert a valid duration such as `1h30m` to seconds. An empty string gives 0."""
     terms = re.findall(r"(?<![0-9])([0-9]+)([a-z]+)", text)
     return min(sum(int(number) * _UNITS_S[unit] for number, unit in terms), DURATION_S_MAX)
 
 
 def stored_retention(text: str) -> str:
-    """A retention in a spelling that can be stored: `1h0min` becomes `1h`. Invalid text is returned
-    unchanged, so that `6m` never becomes valid on its way to a node."""
+    """Normalize a retention period for storage, so that `1h0min` becomes `1h`. Invalid text is
+    returned unchanged, so that `6m` never becomes valid on its way to a node."""
     if re.fullmatch(STORED_RETENTION_PATTERN, text) or not re.fullmatch(RETENTION_PATTERN, text):
         return text
     left_s, spelled = parse_duration_s(text), ""

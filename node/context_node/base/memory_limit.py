@@ -8,16 +8,17 @@ from pathlib import Path, PurePosixPath
 from context_node.base.config.settings import MIB
 
 UNLIMITED_BYTES = 512 * MIB
-"""The limit that a process without one assumes, unless the machine has less. Other programs may
-share the machine."""
+"""The memory limit to assume if none is set, unless the machine has less. It is modest because
+other programs may share the machine."""
 
 
 def memory_limit(root: Path = Path("/"), *, machine_share: float = 0.0) -> int:
-    """The memory that this process may use, in bytes: the lowest limit of its cgroup and the
+    """Return the memory that this process may use, in bytes: the lowest limit of its cgroup and the
     cgroups above it. `root` is the directory with `proc` and `sys`.
 
     Without such a limit, the result is `machine_share` of the machine's memory, but at least
-    `UNLIMITED_BYTES`."""
+    `UNLIMITED_BYTES`.
+    """
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     limits = []
     for path in _limit_files(root):
@@ -29,8 +30,8 @@ def memory_limit(root: Path = Path("/"), *, machine_share: float = 0.0) -> int:
 
 
 def _limit_files(root: Path) -> Iterator[Path]:
-    """The files that may have a limit; see cgroups(7). A container sees its own cgroup at the top
-    of the mount, even if /proc names the path on the host."""
+    """Yield the cgroup files that may hold a memory limit; see cgroups(7). A container sees its own
+    cgroup at the top of the mount, even if /proc names the path on the host."""
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
@@ -39,6 +40,7 @@ def _limit_files(root: Path) -> Iterator[Path]:
         _, controllers, name = line.split(":", 2)
         group = PurePosixPath(name.lstrip("/"))
         for level in (group, *group.parents):
+            # Only the line for cgroup v2 lists no controllers.
             if not controllers:
                 yield root / "sys/fs/cgroup" / level / "memory.max"
             elif "memory" in controllers.split(","):

@@ -136,7 +136,7 @@ def build_app(
 
 
 def all_routes() -> tuple[Route, ...]:
-    """Every route, in the order of the documentation."""
+    """Return every route, in the order of the documentation."""
     return (
         *contexts.routes,
         *appends.routes,
@@ -164,6 +164,7 @@ def _add_routes(
     """Register the routes, with HEAD for each GET that is not a stream. Returns the `Route` for
     each of aiohttp's routes. If two paths match a request, the first in `routes` wins."""
     by_path: dict[str, dict[str, Route]] = {}
+    # The router tries paths in order, so the busiest routes come first.
     for route in sorted(routes, key=lambda route: not route.is_frequent):
         by_path.setdefault(route.path, {})[route.method] = route
         if route.method == "GET" and (route.has_ranges or not route.is_stream):
@@ -182,7 +183,8 @@ def _add_routes(
 
 
 async def _defer_continue(request: web.Request) -> None:
-    """Ignore `Expect` until the key is checked. `read_body` responds to it."""
+    """Ignore `Expect: 100-continue` until the API key is checked. `read_body` responds to the
+    header later."""
 
 
 def _reject_method(allowed: tuple[str, ...]) -> Handler:

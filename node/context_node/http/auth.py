@@ -110,15 +110,16 @@ class Access:
         return identity
 
     def still_allows(self, identity: Identity, scope: Scope = Scope.READ) -> bool:
-        """Whether an identity that was admitted with this scope may still reach all that it
-        could. Cheap: it compares key ids, not secrets."""
+        """Return whether the API key of a running request is still active, still has `scope`, and
+        still covers its earlier prefix. This is cheap, because no secret is hashed."""
         if self.keyring is None:
             return True
         now = self.keyring.current(identity.key_id)
         return now is not None and scope in now.scopes and identity.prefix.startswith(now.prefix)
 
     def check_still_allowed(self, identity: Identity) -> None:
-        """For a request that has waited. Raises `Unauthenticated` unless `still_allows`."""
+        """Raise `Unauthenticated` if the API key was revoked or lost read access while the request
+        was running."""
         if not self.still_allows(identity):
             raise Unauthenticated("The API key was revoked or changed during the request.")
 
@@ -136,7 +137,7 @@ class Access:
             )
 
     def is_preflight(self, request: web.Request) -> bool:
-        """Whether a browser asks which requests its page may send. False without CORS."""
+        """Return whether the request is a CORS preflight. Always False if CORS is off."""
         return (
             request.method == "OPTIONS"
             and bool(self.cors_origins)
@@ -164,13 +165,15 @@ class Access:
 
 
 def require(identity: Identity, scope: Scope, what: str = "This") -> None:
-    """Raises `Forbidden` unless the key has `scope`. `what` is the subject of the message."""
+    """Raise `Forbidden` unless the API key has `scope`. `what` names the action in the error
+    message."""
     if scope not in identity.scopes:
         raise Forbidden(f"{what} needs an API key with scope {scope.value}.", scope=scope.value)
 
 
 def confine(identity: Identity, route: Route, path_parameters: Mapping[str, str]) -> None:
-    """Raises `Forbidden` unless the route is open to the key, for this path."""
+    """Raise `Forbidden` if a tenant's API key calls a route that is closed to tenants, or names
+    another tenant's context in the path."""
     if not identity.prefix:
         return
     if route.confinement is Confinement.CLOSED:
@@ -180,7 +183,7 @@ def confine(identity: Identity, route: Route, path_parameters: Mapping[str, str]
 
 
 def check_context(identity: Identity, context_id: str) -> None:
-    """Raises `Forbidden` unless the id has the key's prefix."""
+    """Raise `Forbidden` unless the context id begins with the API key's prefix."""
     if not context_id.startswith(identity.prefix):
         raise Forbidden(
             f"This API key can use only contexts whose ids begin with {identity.prefix!r}.",
@@ -189,20 +192,22 @@ def check_context(identity: Identity, context_id: str) -> None:
 
 
 def listed_prefix(identity: Identity, wanted: str) -> str | None:
-    """The prefix of those ids that begin with `wanted` and belong to the key; None if no id can."""
+    """Narrow the id prefix that a request asks for to the contexts that its API key may access.
+    Returns None if no id can match both prefixes."""
     if wanted.startswith(identity.prefix):
         return wanted
     return identity.prefix if identity.prefix.startswith(wanted) else None
 
 
 def may_use_policy(identity: Identity, name: str) -> bool:
-    """Whether the key may read a policy and refer to it. Policies have instructions and tools, so
-    they are private too. A name without a separator can have no tenant's prefix."""
+    """Return whether the API key may read and use a named policy. Policies are private to a tenant,
+    because they contain instructions and tools."""
+    # Every tenant's prefix ends with a separator, so an alphanumeric name belongs to no tenant.
     return name.startswith((identity.prefix, SHARED_POLICIES)) or name.isalnum()
 
 
 def check_policy(identity: Identity, name: str) -> None:
-    """Raises `Forbidden` unless `may_use_policy`."""
+    """Raise `Forbidden` if the API key may not use the named policy."""
     if not may_use_policy(identity, name):
         raise Forbidden(
             f"This API key can use only policies whose names begin with {identity.prefix!r} or"
@@ -212,7 +217,7 @@ def check_policy(identity: Identity, name: str) -> None:
 
 
 def offered_protocols(request: web.Request) -> list[str]:
-    """The WebSocket subprotocols that the client offers."""
+    """Return the WebSocket subprotocols that the client offers."""
     return [
         one.strip()
         for one in request.headers.get("Sec-WebSocket-Protocol", "").split(",")
@@ -221,8 +226,8 @@ def offered_protocols(request: web.Request) -> list[str]:
 
 
 def chosen_protocols(request: web.Request) -> tuple[str, ...]:
-    """The subprotocols that the server may select: `contextstore.v1`, or the bearer protocol if
-    the client offers nothing else, since browsers require one of those that they offered."""
+    """Return the subprotocols that the server may select: `contextstore.v1`, or the bearer protocol
+    if the client offers nothing else, since browsers require one of those that they offered."""
     offered = offered_protocols(request)
     if PROTOCOL in offered or not offered:
         return (PROTOCOL,)
@@ -230,7 +235,8 @@ def chosen_protocols(request: web.Request) -> tuple[str, ...]:
 
 
 def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
-    """The CORS headers of a response to a page of `origin`; empty if the origin is not allowed."""
+    """Return the CORS headers of a response to a page of `origin`; empty if the origin is not
+    allowed."""
     if origin not in allowed and "*" not in allowed:
         return {}
     return {
@@ -260,7 +266,7 @@ def _verify_subprotocol(request: web.Request, keyring: KeyRing) -> Identity | No
 
 
 def _host_name(header: str) -> str:
-    """The host without port, brackets and trailing dot, in lower case."""
+    """Return the host without port, brackets and trailing dot, in lower case."""
     if header.startswith("["):
         return header[1:].partition("]")[0].lower()
     name, _, rest = header.partition(":")

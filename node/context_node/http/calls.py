@@ -1,4 +1,5 @@
-"""One call of a route: parses the handler's arguments from the request, and encodes its result.
+"""Connects aiohttp to the handlers: parses their arguments from a request, and encodes their
+results.
 
 Each call of an audited route makes an audit event, whatever its outcome, and the response leaves
 after the event is recorded. Invariant: a body is never read beyond its limit.
@@ -39,16 +40,18 @@ from context_windows.preparation.fields import SEQ_MAX
 
 REQUEST_ID = web.RequestKey("request_id", str)
 IDENTITY = web.RequestKey("identity", Identity)
-"""The sender. It has the scope that the route needs."""
+"""The identity of the request's API key. Its scope has already been checked for the route."""
 TICKET = web.RequestKey("ticket", Ticket)
-"""Only present if a stream ticket replaced the key."""
+"""The verified stream ticket, if the request authenticated with a ticket instead of an API key."""
 RESERVE: web.RequestKey[Reserve] = web.RequestKey("reserve")
-"""Only present for a write with a storage limit."""
+"""A function that reserves storage quota for the body. Only writes by an API key with a storage
+limit have it."""
 CONTEXT_ID = web.RequestKey("context_id", str)
-"""The context whose leader the response names, if there is one."""
+"""The id of the request's context, if any. It is used for the `X-Context-Leader` header."""
 
 JOINED_BYTES_MAX = 64 * 1024
-"""Pieces are joined up to this size: a copy costs less than another call of the kernel."""
+"""Small pieces of a response are joined up to this size, because a copy costs less than another
+system call."""
 
 KEY_CHARACTERS_MAX = 256
 _KEY = re.compile(r"[!-~]{1,256}\Z")
@@ -82,23 +85,25 @@ class Call:
         return self.request.transport is None or self.request.transport.is_closing()
 
     def actor(self, cause: Cause = "request") -> Actor:
-        """The sender, for audit events."""
+        """Return the API key and request id to record in an audit event."""
         key = self.identity
         return Actor(key.key_id, key.name, key.prefix, self.request[REQUEST_ID], cause)
 
     def payer(self, context_id: str) -> Payer:
-        """The sender, with the tenant of a context that it writes to."""
+        """Return the tenant and API key to which model usage in this context is billed."""
         key, keyring = self.identity, self.environment.access.keyring
+        # The tenant follows from the context, because a key without a prefix may write for any
+        # tenant.
         return Payer(keyring.tenant_of(context_id) if keyring else key.prefix, key.key_id)
 
     def check_page_limit(self, limit: int) -> None:
-        """Raises `InvalidRequest` if a page may not have so many messages or contexts."""
+        """Raise `InvalidRequest` if `limit` exceeds the maximum page size."""
         if limit > self.limits.page_messages_max:
             most = self.limits.page_messages_max
             raise InvalidRequest(f"limit is at most {most}.", field="limit")
 
     def report_created(self, context_id: str) -> None:
-        """Make the response say that this context is new."""
+        """Set the status 201 and the `Location` header for a newly created context."""
         self.status, self.request[CONTEXT_ID] = 201, context_id
         self.headers["Location"] = f"/v1/contexts/{context_id}"
 
@@ -109,15 +114,17 @@ class Call:
             self.request.transport.abort()
 
     def respond(self, json: bytes | bytearray | AsyncIterator[bytes]) -> web.Response:
-        """A response with JSON that is already encoded."""
+        """Build a response from JSON that is already encoded."""
         return web.Response(status=self.status, body=json, headers=self.headers, content_type=JSON)
 
     def respond_in_pieces(self, pieces: Sequence[bytes]) -> web.Response:
-        """Send a window without joining or compressing it, unless the client may be far away.
+        """Build a response from the encoded pieces of a window. They are joined and compressed only
+        if the client may be outside the local network.
 
-        A large window is ready in pieces. To join them costs as much as to send them. gzip costs
-        ten times as much, and on a local network it also takes longer than the bytes that it saves.
-        Most HTTP clients ask for it without being told."""
+        Joining the pieces costs as much as sending them. gzip costs ten times as much, and on a
+        local network it takes more time than it saves. `Accept-Encoding` is no guide, because most
+        HTTP clients send it by default.
+        """
         if _may_be_far(self.request):
             return self.respond(b"".join(pieces))
         size = sum(map(len, pieces))
@@ -130,7 +137,8 @@ class Call:
 
 
 def endpoint(route: Route) -> Handler:
-    """The aiohttp handler of a route. It raises an `ApiError` for an invalid argument."""
+    """Wrap a route's handler for aiohttp. The wrapper parses the arguments, raises an `ApiError` if
+    one is invalid, and encodes the result."""
     readers = [(name, _READERS[name]) for name in route.parameters if name in _READERS]
     read_typed_body = _body_reader(route) if "body" in route.parameters else None
     has_filters = "filters" in route.parameters
@@ -141,6 +149,7 @@ def endpoint(route: Route) -> Handler:
         query = request.rel_url.raw_query_string
         if route.query is None:
             if query and not route.ignores_query:
+                # This rejects any parameter, so that none is silently ignored.
                 parse_query(query, NoQuery)
         elif has_filters:
             arguments["query"], arguments["filters"] = parse_with_metadata(query, route.query)
@@ -157,12 +166,12 @@ def endpoint(route: Route) -> Handler:
 
 
 def pre_encoded(json: bytes) -> Any:
-    """JSON as the value of a response's field, whatever its type. It is sent as it is."""
+    """Wrap encoded JSON so that it can be a field of a response without being encoded again."""
     return msgspec.Raw(json)
 
 
 def valid_id(given: str, bytes_max: int, what: str = "context id") -> str:
-    """`given`, or an `InvalidRequest` for an invalid id."""
+    """Return `given` if it is a valid id, or raise `InvalidRequest`."""
     if len(given) > bytes_max:
         raise InvalidRequest(
             f"A {what} may have at most {bytes_max} bytes; this one has {len(given)}.",
@@ -184,14 +193,14 @@ def valid_id(given: str, bytes_max: int, what: str = "context id") -> str:
 
 
 def read_context_id(request: web.Request) -> str:
-    """The context id in the path. Raises `InvalidRequest`."""
+    """Return the context id in the path. Raises `InvalidRequest`."""
     bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
     request[CONTEXT_ID] = context_id = valid_id(request.match_info["id"], bytes_max)
     return context_id
 
 
 def _read_seq(request: web.Request) -> int:
-    """The seq in the path. Raises `InvalidRequest`."""
+    """Return the seq in the path. Raises `InvalidRequest`."""
     text = request.match_info["seq"]
     if not (text.isascii() and text.isdigit() and len(text) <= 16 and 1 <= int(text) <= SEQ_MAX):
         raise InvalidRequest("The seq in the path must be a positive integer.", field="seq")
@@ -199,7 +208,7 @@ def _read_seq(request: web.Request) -> int:
 
 
 def _read_message_id(request: web.Request) -> str:
-    """The message id in the path, behind `by-id`. Raises `InvalidRequest`."""
+    """Return the message id that follows `by-id` in the path. Raises `InvalidRequest`."""
     try:
         # The router leaves invalid UTF-8 percent-encoded.
         return unquote(request.rel_url.raw_parts[6], errors="strict")
@@ -229,8 +238,8 @@ def _read_shard(request: web.Request) -> int:
 
 
 def _read_idempotency_key(request: web.Request) -> str | None:
-    """The idempotency key, or None. Raises `InvalidRequest` unless it has 1 to 256 visible ASCII
-    characters."""
+    """Return the idempotency key, or None. Raises `InvalidRequest` unless it has 1 to 256 visible
+    ASCII characters."""
     headers = request.headers
     key = headers.get("Idempotency-Key")
     if key is None:
@@ -246,7 +255,8 @@ def _read_idempotency_key(request: web.Request) -> str | None:
 
 
 def _read_lease(request: web.Request) -> str | None:
-    """The id of a lease, from the path or else the header. Raises `InvalidRequest`."""
+    """Return the lease id from the path or the `Context-Lease` header, or None if there is none.
+    Raises `InvalidRequest`."""
     given = request.match_info.get("lease", request.headers.get("Context-Lease"))
     return None if given is None else valid_id(given, KEY_CHARACTERS_MAX, "lease id")
 
@@ -266,7 +276,7 @@ _READERS: Mapping[str, Callable[[web.Request], object]] = {
 
 
 def _body_reader(route: Route) -> Callable[[Call], Awaitable[object]]:
-    """The function that reads and decodes the bodies of a route."""
+    """Build the function that reads and decodes the request bodies of a route."""
     is_binary = route.body_types == (MSGPACK,)
     decoder: Any = (msgspec.msgpack.Decoder if is_binary else msgspec.json.Decoder)(route.body)
 
@@ -285,7 +295,7 @@ def _body_reader(route: Route) -> Callable[[Call], Awaitable[object]]:
 
 
 def check_content_type(request: web.Request, accepted: tuple[str, ...]) -> str:
-    """The body's content type; the first of `accepted` if the header is missing. Raises
+    """Return the body's content type; the first of `accepted` if the header is missing. Raises
     `UnsupportedMediaType`."""
     given = request.headers.get("Content-Type")
     if given is None or given == accepted[0]:
@@ -332,6 +342,8 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
     if len(data) > bytes_max:
         raise _too_large(bytes_max)
     request.app[ENVIRONMENT].metrics.bytes_in += len(data)
+    # The request was admitted before its real size was known, so correct its memory and storage
+    # reservations now.
     if coding or not has_arrived:
         (grow_body if coding else hold_body)(len(data))
         if (reserve := request.get(RESERVE)) is not None:
@@ -341,8 +353,8 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
 
 
 async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
-    """A body that is still arriving, up to the first chunk that exceeds `bytes_max`. Each
-    MiB renews the timeout of the request, so that a large file may come over a slow network."""
+    """Read a body that is still arriving, and stop once it exceeds `bytes_max`. Each MiB restarts
+    the request timeout, so that a large file can arrive over a slow network."""
     chunks, size = [], 0
     while size <= bytes_max and (chunk := await request.content.readany()):
         chunks.append(chunk)
@@ -351,12 +363,13 @@ async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
             if request.content_length is None:
                 grow_body(size + len(chunk))
         size += len(chunk)
-    # A thread copies a large body without the interpreter's lock.
+    # In a thread, `join` copies a large body without holding the GIL.
     return await in_thread(b"".join, chunks) if size > MIB else b"".join(chunks)
 
 
 def _coding(given: str) -> str:
-    """The body's content coding, "" for none. Raises `UnsupportedMediaType`."""
+    """Parse a `Content-Encoding` header. Returns "" for an uncompressed body. Raises
+    `UnsupportedMediaType`."""
     coding = given.strip().lower()
     if coding in ("", "identity"):
         return ""
@@ -385,7 +398,8 @@ def _too_large(bytes_max: int) -> TooLarge:
 
 
 def _may_be_far(request: web.Request) -> bool:
-    """Whether the client has a public address, or a proxy hides it."""
+    """Return whether the client may be outside the local network: it has a public address, or
+    connects through a proxy."""
     headers = request.headers
     is_proxied = "X-Forwarded-For" in headers or "Forwarded" in headers or "Via" in headers
     return is_proxied or _is_public(request.remote)
@@ -401,7 +415,7 @@ def _is_public(address: str | None) -> bool:
 
 
 async def _writes(pieces: Sequence[bytes]) -> AsyncIterator[bytes]:
-    """The pieces, with small ones joined."""
+    """Yield the pieces of a response, joining small neighbours to save system calls."""
     joined: list[bytes] = []
     size = 0
     for piece in pieces:
@@ -416,14 +430,15 @@ async def _writes(pieces: Sequence[bytes]) -> AsyncIterator[bytes]:
 TARGET_CHARACTERS_MAX = 256
 
 REPEAT_S = 86_400.0
-"""Time for which a node leaves out the repeats of a call; see `Route.is_repeated`."""
+"""Time during which identical administrative calls share one audit event. See
+`Route.is_repeated`."""
 
 REPEATS_MAX = 10_000
 
 
 @dataclass(slots=True)
 class CallDetails:
-    """What a handler may add to its event; see `AuditEvent`."""
+    """The fields of an `AuditEvent` that a handler may set while it runs."""
 
     subject: str = ""
     target: str = ""
@@ -436,7 +451,7 @@ DETAILS = web.RequestKey("audit", CallDetails)
 
 
 def audited(route: Route, handler: Handler) -> Handler:
-    """The route's `handler`, with an event for each call."""
+    """Wrap a handler so that each call records an audit event, whether it succeeds or fails."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
         named = {**request.match_info}
@@ -451,6 +466,7 @@ def audited(route: Route, handler: Handler) -> Handler:
             details.outcome = error.code
             raise
         except (asyncio.CancelledError, ConnectionError):
+            # A write may still commit after its request has ended.
             details.outcome = OutcomeUnknown.code
             raise
         except Exception:
@@ -475,7 +491,8 @@ async def _record(call: Call, route: Route, details: CallDetails) -> None:
 
 
 def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:
-    """Whether the call was recorded lately. If not, it counts as recorded from now on."""
+    """Return whether an identical call was audited in the last `REPEAT_S` seconds. If not, remember
+    this call."""
     recorded, now_s = environment.recorded_calls, environment.clock()
     if call in recorded and now_s - recorded[call] < REPEAT_S:
         return True

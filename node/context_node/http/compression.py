@@ -99,6 +99,8 @@ def _inflate(coding: str, data: bytes, output_bytes_max: int) -> bytes:
     if coding == "gzip":
         window_bits = 16 + zlib.MAX_WBITS
     else:
+        # A zlib header has the method 8 in its low four bits. Negative `window_bits` select raw
+        # data.
         window_bits = zlib.MAX_WBITS if data[:1] and data[0] & 0xF == 8 else -zlib.MAX_WBITS
     parts = []
     for _ in range(GZIP_MEMBERS_MAX):

@@ -28,8 +28,8 @@ KEY_REVOKED = "key revoked"
 
 @dataclass(slots=True)
 class HttpCounts:
-    """The numbers behind the API's metrics, which `middlewares.HttpMetrics` describes. They are
-    plain numbers, because the limits read some of them."""
+    """The counters that `middlewares.HttpMetrics` exports. They are plain integers, because the
+    server also reads some of them to enforce its limits."""
 
     in_flight: int = 0
     connections: int = 0
@@ -46,7 +46,8 @@ class HttpCounts:
 
 
 class Slot:
-    """One open stream. Its client was admitted as `identity`, with `scope`."""
+    """A handle for one open stream, with which the node can stop it. `identity` and `scope` are the
+    API key and the permission that opened the stream."""
 
     def __init__(self, identity: Identity, scope: Scope, memory: StreamMemory) -> None:
         self.scope = scope
@@ -75,11 +76,13 @@ class OpenStreams:
     def __init__(self, limits: HttpLimits, admission: Admission, metrics: HttpCounts) -> None:
         self.is_closed = False
         self._streams_max = limits.streams_max
+        # By default one key gets three quarters, rounded up, so that other keys always find room.
         self._key_streams_max = limits.key_streams_max or -(-limits.streams_max * 3 // 4)
         self._ticket_streams_max = limits.ticket_streams_max
         self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max)
         self._counts: Counter[object] = Counter()
-        """Number of streams by key id and by `Ticket.origin`. Has no zeros."""
+        """The number of open streams for each API key id and each `Ticket.origin`. Entries are
+        removed at zero."""
         self._metrics = metrics
         self._slots: set[Slot] = set()
 
@@ -87,7 +90,8 @@ class OpenStreams:
         return iter(tuple(self._slots))
 
     def limit_of(self, identity: Identity) -> int | None:
-        """The limit of a key; None if only that of the node applies."""
+        """Return the maximum number of open streams for an API key, or None if only the node's
+        limit applies."""
         return self._key_streams_max if identity is not ANYONE and self._streams_max else None
 
     @contextmanager
@@ -168,21 +172,22 @@ class Environment:
     renew_deadline: Callable[[], None]
     """Starts the timeout of the current request again."""
     clock: Callable[[], float]
-    """Monotonic seconds."""
+    """Returns the monotonic time in seconds."""
     version: str
     node_name: str
     access: Access
     routes: Mapping[web.AbstractRoute, Route]
-    """The declaration of each route of aiohttp's router."""
+    """Maps each of aiohttp's route objects to our `Route` declaration."""
     openapi: Callable[[], bytes]
     """Returns the OpenAPI document. Safe from any thread; the first call may take 0.1 s."""
     access_log: bool
     admin: ClusterAdmin | None = None
-    """None for a standalone node."""
+    """The interface for administering the cluster. None on a standalone node."""
     overview: ClusterAdmin | LocalStatus | None = None
-    """None only in tests."""
+    """Provides the status for `GET /v1/cluster`. None only in tests."""
     recorded_calls: dict[tuple[str, ...], float] = field(default_factory=dict, init=False)
-    """When repeated calls last made an audit event, by `clock`."""
+    """The time (by `clock`) of the last audit event for each repeated call, used to skip
+    duplicates."""
     is_draining: bool = field(default=False, init=False)
 
     @property
@@ -198,4 +203,4 @@ class Environment:
 ENVIRONMENT = web.AppKey("environment", Environment)
 
 STREAMED_BYTES = web.RequestKey("streamed_bytes", int)
-"""The memory that a response of unknown length holds until its end is sent."""
+"""The bytes of memory that a streamed response holds until it is completely sent."""

@@ -56,14 +56,14 @@ logger = logging.getLogger("contextstore.http")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=-]{1,128}\Z")
 UPLOAD_ABOVE_BYTES = 64 * KIB
 UNKNOWN_BODY_BYTES = 512 * KIB
-"""What a body without a length counts while it arrives."""
+"""The size that admission control assumes for a body without `Content-Length`."""
 INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 NO_ROUTE = "none"
 ORDINARY = (404, 409)
-"""Statuses that metrics keep apart from the errors in 4xx. Clients get them in normal work, when
-they look whether something exists, or write on a condition."""
+"""Statuses that metrics count separately from other 4xx errors. They are normal results of
+existence checks and conditional writes."""
 PREFIX = "contextstore_http"
 
 Task = asyncio.Task[Any]
@@ -94,11 +94,14 @@ class Deadlines:
             self.begin(task)
 
     def has_expired(self, task: Task) -> bool:
-        """Between `begin` and `end`: whether the timeout cancelled the task."""
+        """Return whether the timeout has cancelled the task. Only valid between `begin` and
+        `end`."""
         return task not in self._ends
 
     def end(self, task: Task) -> None:
         if self._ends.pop(task, None) is None:
+            # The timeout cancelled only this request, and the task must still send the error
+            # response.
             task.uncancel()
 
     def _expire(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -119,7 +122,7 @@ class Middlewares:
         self._deadlines = deadlines
         self._metrics = HttpMetrics(environment)
         self._ids = (f"{boot_id}-{number:x}" for number in itertools.count(1))
-        """Ids for requests that have none."""
+        """Generates ids for requests without a valid `X-Request-Id`."""
 
     @web.middleware
     async def respond(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -177,6 +180,7 @@ class Middlewares:
             body_bytes = _body_bytes(request, environment.limits)
             flow = _flow(request, identity, route, body_bytes)
             admitted = await environment.admission.admit(flow, body_bytes, not route.is_waiting)
+            # Streams and long polls are mostly idle, so they do not count as requests in progress.
             if route.is_waiting:
                 admitted.end()
                 admitted = None
@@ -231,7 +235,8 @@ class Middlewares:
             raise
 
     async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
-        """For `on_response_prepare`, which also sees streams before their headers are sent."""
+        """Add the headers that every response has. This is an `on_response_prepare` hook, because a
+        stream sends its headers before a middleware sees the response."""
         environment, headers = self._environment, response.headers
         headers["Server"] = "contextstore"
         headers["X-Content-Type-Options"] = "nosniff"
@@ -247,7 +252,8 @@ class Middlewares:
             connection.is_upgraded = True
 
     def _convert_error(self, request: web.Request, error: Exception) -> web.Response:
-        """The response in the API's format. Bugs are logged, and not shown."""
+        """Convert an exception to an error response. An unexpected exception is logged, and the
+        client gets a generic 500."""
         match error:
             case Overloaded() | RateLimited() | Unavailable() if _resumes_stream(request):
                 # An empty stream, instead of a temporary error. A browser's `EventSource` gives up
@@ -297,7 +303,8 @@ class HttpMetrics(Collector):
             registry=environment.registry,
             buckets=BUCKETS_S,
         )
-        # These series begin at 0. A rate misses all that a series has at its first scrape.
+        # Export these series as 0 from the start, because `rate()` ignores the value that a series
+        # has at its first scrape.
         timed = [route for route in environment.routes.values() if route.is_timed]
         self._durations = {route.name: durations.labels(route.path) for route in timed}
         kinds = "2xx", "4xx", "5xx", *map(str, ORDINARY)
@@ -409,14 +416,16 @@ def _preflight_response(request: web.Request, allow: str) -> web.Response:
 
 
 def _check_literal_segments(pattern: str, raw_path: str) -> None:
-    """Only parameters may be percent-encoded, or `/v1/%63luster` would pass a proxy's rules."""
+    """Respond with 404 if a fixed part of the path is percent-encoded. Otherwise `/v1/%63luster`
+    would bypass a proxy's rule for `/v1/cluster`."""
     for expected, given in zip(pattern.split("/"), raw_path.split("/"), strict=False):
         if expected != given and not expected.startswith("{"):
             raise web.HTTPNotFound
 
 
 def _body_bytes(request: web.Request, limits: HttpLimits) -> int:
-    """The size of a body as it is sent, without reading it. `read_body` corrects it."""
+    """Estimate the size of a request body without reading it. `read_body` corrects the estimate
+    later."""
     if request.content.is_eof():
         return request.content.total_bytes if request.body_exists else 0
     announced = request.content_length
@@ -428,6 +437,7 @@ def _may_add_data(route: Route) -> bool:
 
 
 def _flow(request: web.Request, identity: Identity, route: Route, body_bytes: int) -> FlowId:
+    # In open mode there are no keys, so clients are told apart by their addresses.
     client = (request.remote or "") if identity is ANYONE else identity.key_id
     if body_bytes > UPLOAD_ABOVE_BYTES:
         return client, Lane.UPLOADS
@@ -441,6 +451,7 @@ def _verify_ticket(environment: Environment, request: web.Request) -> Ticket | N
     if ticket is None or not context_id.isascii():
         # A non-ASCII id is invalid and cannot be signed. The handler reports the error.
         return None
+    # A browser reconnects with the old URL, whose ticket may have expired.
     renewed = ticket_in(request.headers.get("Last-Event-ID", ""))
     tickets = environment.tickets
     return tickets.verify(renewed, context_id) or tickets.verify(ticket, context_id)
@@ -457,10 +468,10 @@ def _timeout_error(is_write: bool, timeout_s: float) -> ApiError:
 
 
 def counter(name: str, text: str, value: float) -> Metric:
-    """A counter with the prefix of all metrics."""
+    """Build a counter named `contextstore_NAME`."""
     return CounterMetricFamily(f"contextstore_{name}", text, value)
 
 
 def gauge(name: str, text: str, value: float | None) -> Metric:
-    """A gauge; without a sample if `value` is None."""
+    """Build a gauge named `contextstore_NAME`. It has no sample if `value` is None."""
     return GaugeMetricFamily(f"contextstore_{name}", text, value)

@@ -99,7 +99,7 @@ RETRY_AFTER_S_DEFAULT = 1
 
 
 def encode_error(code: str, message: str, details: Mapping[str, Any]) -> bytes:
-    """The JSON body of an error response."""
+    """Return the JSON body of an error response."""
     # Text from the client may contain a lone surrogate, for example from a path that is not UTF-8.
     # It must not make the response fail.
     problem = {"error": code, "message": message, "details": dict(details)}
@@ -111,7 +111,7 @@ def encode_error(code: str, message: str, details: Mapping[str, Any]) -> bytes:
 
 
 def error_response(error: ApiError) -> web.Response:
-    """The response for an error whose code is in `ERROR_STATUS`."""
+    """Return the response for an error whose code is in `ERROR_STATUS`."""
     status = ERROR_STATUS[error.code]
     headers: list[tuple[str, str]] = []
     if status == 503 or isinstance(error, errors.RateLimited):
@@ -125,8 +125,8 @@ def error_response(error: ApiError) -> web.Response:
 
 
 def gateway_hint() -> web.Response:
-    """The 404 for one of `MODEL_PATHS`. It has the format of OpenAI's errors, because some SDKs
-    show only the field `error`."""
+    """Build the 404 for a model SDK that was pointed at a node instead of the gateway. It uses
+    OpenAI's error format, because some SDKs show only the field `error`."""
     text = (
         "This is a node of Context Store, which calls no model. Give the SDK the URL of"
         " `contextstore gateway`, whose port is 4080 by default."

@@ -28,15 +28,17 @@ from context_node.base.security.key_format import Scope
 
 
 class Confinement(Enum):
-    """How a route keeps a key with a prefix away from the data of others (S6)."""
+    """How a route keeps a tenant's API key away from other tenants' data (promise S6)."""
 
     CLOSED = auto()
-    """Such a key gets 403. A new route is closed until it declares something else."""
+    """Tenants' keys get 403. This is the default, so that a new route cannot leak data by
+    accident."""
     PATH = auto()
-    """The id in the path must have the prefix. The handler passes other ids and names in the
-    request through `auth.py`."""
+    """The context id in the path must begin with the key's prefix. The handler checks any other ids
+    and names with `auth.py`."""
     HANDLER = auto()
-    """The path has no id. The handler passes all that it names or lists through `auth.py`."""
+    """The path has no context id, so the handler itself must check every id and listing with
+    `auth.py`."""
     SHARED = auto()
     """The response is the same for all keys, and says nothing about contexts."""
 
@@ -54,7 +56,7 @@ RouteHandler = Callable[..., Awaitable[Any]]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One method on one path."""
+    """The declaration of one API endpoint: its method, path, handler and options."""
 
     method: str
     path: str
@@ -78,7 +80,7 @@ class Route:
     errors: tuple[int, ...] = ()
     """The documented error statuses, besides those that any key or body can cause."""
     tenant_scope: Scope | None = None
-    """The scope that a key with a prefix needs, if that is another one."""
+    """The scope that a tenant's API key needs, if it differs from `scope`."""
     content_type: str = JSON
     """Content type of a response that is not JSON."""
     body_types: tuple[str, ...] = (JSON,)
@@ -93,26 +95,27 @@ class Route:
     is_audited: bool = False
     """Whether each call makes an audit event. Every administrative write does."""
     makes_room: bool = False
-    """Whether a write only removes data, so that no storage limit refuses it. Any DELETE does."""
+    """Whether the write only removes data, and so is exempt from storage limits. DELETE routes are
+    always exempt."""
     is_repeated: bool = False
     """Whether programs send an administrative call again and again, so that equal calls share one
     audit event."""
     is_stream: bool = False
-    """Whether the request timeout does not apply."""
+    """Whether the route streams data, and so is exempt from the request timeout."""
     has_ranges: bool = False
-    """Whether it accepts `Range`, and HEAD although it is a stream."""
+    """Whether the route accepts the `Range` header. Such a route also accepts HEAD, unlike other
+    streams."""
     is_exempt: bool = False
     """Whether it bypasses admission control. Probes and administration must work under load."""
     is_waiting: bool = False
     """Whether a request mostly waits for events, so that it is not counted as in progress."""
     is_frequent: bool = False
-    """Whether the router tries this path first. It tries one path after the other."""
+    """Whether the route is busy enough to be matched first. The router tries paths in order."""
 
     @property
     def is_timed(self) -> bool:
-        """Whether its duration is a latency that apps see. That of a stream or an export is not,
-        nor that of a probe, of the erasure of a user, or of administration, which includes
-        backups."""
+        """Whether the route is included in the latency histogram. Streams, exports, probes, user
+        erasures and administration are excluded, because they would distort it."""
         is_long = self.is_stream or self.is_waiting or self.makes_room
         return self.scope in (Scope.READ, Scope.WRITE) and not (is_long or self.is_exempt)
 
@@ -132,8 +135,8 @@ class Routes(list[Route]):
         confinement: Confinement = Confinement.CLOSED,
         **options: Any,
     ) -> Callable[[RouteHandler], None]:
-        """The decorator of a handler. `options` are fields of `Route`, and override those that
-        follow from the handler."""
+        """Return a decorator that registers a handler as a route. `options` are fields of `Route`,
+        and override the values derived from the handler."""
         is_admin_write = scope is ADMIN and options.get("is_write", method != "GET")
         is_write = scope is WRITE or is_admin_write
         fields: dict[str, Any] = {"is_write": is_write, "is_audited": is_admin_write}
@@ -146,7 +149,7 @@ class Routes(list[Route]):
 
 
 def _read_signature(handler: RouteHandler) -> dict[str, Any]:
-    """The fields of `Route` that follow from a handler's name, docstring and types."""
+    """Derive fields of `Route` from a handler's name, docstring and type hints."""
     types = get_type_hints(handler, include_extras=True)
     returns = types.pop("return")
     summary, _, description = (getdoc(handler) or "").partition("\n\n")

@@ -34,11 +34,12 @@ KEEPALIVE_S = 75.0
 first."""
 SHUTDOWN_TIMEOUT_S = 10.0
 TLS_HANDSHAKE_S = 10.0
-"""Maximum duration of a TLS handshake. No other limit covers a connection before its end."""
+"""Maximum duration of a TLS handshake. The other connection limits apply only after the
+handshake."""
 BACKLOG = 4096
 ACCEPTS_PER_TURN = 32
-"""Number of listeners on one socket. Each accepts one connection in a turn of uvloop, so with one
-listener a probe would wait a turn for each new client before it."""
+"""Number of listeners on one socket. In uvloop, a listener accepts only one connection per loop
+iteration, so with a single listener a health probe would wait behind every new client."""
 READ_AHEAD_BYTES = 64 * 1024
 """aiohttp stops reading a socket when twice this much of a body is unread."""
 STOP_REASON = "the node is stopping"
@@ -54,8 +55,8 @@ the response instead of a connection reset."""
 DISCARD_S = 3.0
 """Maximum time spent on discarding the rest of a rejected request."""
 SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
-"""A client that takes fewer bytes of a response in this time is disconnected, but only if other
-requests, or other streams of its key, wait for memory."""
+"""The minimum rate at which a client must read its response. A slower client is disconnected, but
+only if other requests, or other streams of its key, are waiting for memory."""
 END_OF_HEADERS = b"\r\n\r\n"
 
 
@@ -213,7 +214,8 @@ class ClientConnections:
             self._unauthenticated.move_to_end(connection)
 
     def add_header_bytes(self, connection: "ClientConnection", size: int) -> None:
-        """Count more incomplete headers. Above the limit for all, close the oldest."""
+        """Count `size` more bytes of incomplete headers for a connection. If the total is over the
+        limit, close the connections that have been sending headers the longest."""
         self._incomplete[connection] = self._incomplete.get(connection, 0) + size
         self._incomplete_bytes += size
         while self._incomplete_bytes > ALL_HEADERS_BYTES_MAX:
@@ -258,13 +260,16 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         self.is_upgraded = False
         """Whether the connection is a WebSocket, so that no headers follow."""
         self.flow: Flow | None = None
-        """The flow of the request in progress, if it was admitted."""
+        """The admission queue to which the current request's memory is charged. None if the request
+        was not admitted."""
         self.response_bytes = 0
-        """The size of its response, if known. All of it stays in memory until its end is sent."""
+        """The size of the current response, if known. The whole response stays in memory until its
+        last byte is sent."""
         self._connections = connections
         self._handler = create_handler()
         self._timer: asyncio.TimerHandle | None = None
-        """Ends the wait for the first request, or for the client to read a rejection."""
+        """Closes the connection if its first request does not arrive in time, or some time after a
+        rejection."""
         self._is_admitted = False
         self._is_rejected = False
         self._body: StreamReader | None = None
@@ -272,10 +277,11 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         self._pending_bytes = 0
         """Bytes that arrived for requests that have not begun."""
         self._pending_requests = 0
-        """Ends of headers in those bytes. Empty lines in a body count too, so it may be too
-        high."""
+        """An upper bound on the number of requests whose headers have arrived, but which have not
+        begun. Empty lines in a body are counted too."""
         self._last_bytes = b""
-        """The end of those bytes, as `END_OF_HEADERS` may be split between two reads."""
+        """The last three bytes received, kept because `END_OF_HEADERS` may be split between two
+        reads."""
         self._is_paused_by_handler = False
         self._unsent: _Unsent | None = None
 
@@ -365,6 +371,8 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         return self._socket.is_closing()
 
     def close(self) -> None:
+        # After a rejection the timer closes the socket. Closing it now could reset the connection
+        # before the client has read the response.
         if not self._is_rejected:
             self._socket.close()
 
@@ -420,7 +428,8 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
 
 
 class _Unsent:
-    """A response that waits for its client, and counts as memory of its flow until `release`."""
+    """Charges the memory of an unread response to its client until `release`. Disconnects a slow
+    reader if others need that memory."""
 
     def __init__(
         self, connections: ClientConnections, socket: asyncio.Transport, flow: Flow, size: int
@@ -472,8 +481,8 @@ async def _discard(body: StreamReader) -> None:
 
 
 def _log_only_bugs(record: logging.LogRecord) -> bool:
-    """Turn aiohttp's errors into events. It also logs invalid requests, which any client can send,
-    and quotes them, keys included."""
+    """Filter aiohttp's log, and report only unexpected exceptions as our own events. Its records of
+    invalid requests are dropped, because they may quote API keys."""
     if record.exc_info and not isinstance(
         record.exc_info[1], HttpProcessingError | ConnectionError
     ):

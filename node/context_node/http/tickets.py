@@ -23,27 +23,30 @@ ACCESS_S = 3600.0
 """Time from the creation of a ticket to the end of all its streams."""
 
 _FIELDS = struct.Struct(">ddq")
-"""`expires_at`, `ends_at` and the incarnation, or -1. The id of the API key follows."""
+"""The binary layout of a ticket: `expires_at`, `ends_at` and `incarnation` (-1 for None). The id of
+the API key follows."""
 _SIGNATURE_BYTES = 16
 
 
 @dataclass(frozen=True, slots=True)
 class Ticket:
-    """What a ticket permits. Times are seconds since the epoch."""
+    """A signed permission to stream one context without an API key. Times are seconds since the
+    epoch."""
 
     context_id: str
     incarnation: int | None
-    """None if no context had the id. The first stream then binds it to the context that comes."""
+    """Distinguishes the context from later ones that reuse its id. None if the context did not
+    exist yet; the first stream then fills it in."""
     key_id: str
-    """The API key that created it."""
+    """The id of the API key that created the ticket."""
     expires_at: float
-    """From then on it opens no stream."""
+    """The time after which the ticket cannot open new streams."""
     ends_at: float
-    """Its open streams end then."""
+    """The time at which the ticket's open streams are closed."""
 
     @property
     def origin(self) -> tuple[str, str, float]:
-        """What a ticket has in common with its renewals, and with no other ticket."""
+        """A value that identifies the ticket together with all its renewals."""
         return self.context_id, self.key_id, self.ends_at
 
 
@@ -62,20 +65,21 @@ class Tickets:
         self._now = now
 
     def issue(self, context_id: str, incarnation: int | None, key_id: str) -> str:
-        """A new ticket, which opens streams for `ttl_s`."""
+        """Create a signed ticket, which can open streams for `ttl_s` seconds."""
         now = self._now()
         return self._sign(Ticket(context_id, incarnation, key_id, now + self.ttl_s, now + ACCESS_S))
 
     def renew(self, ticket: Ticket) -> str:
-        """A ticket that opens the same stream again. One without an incarnation would open any
-        context with its id, so it is as short-lived as a new one."""
+        """Create a ticket for reconnecting to the same stream, valid until `ends_at`."""
         expires_at = ticket.ends_at
+        # An unbound ticket would open any later context with this id, so it must stay short-lived.
         if ticket.incarnation is None:
             expires_at = min(expires_at, self._now() + self.ttl_s)
         return self._sign(replace(ticket, expires_at=expires_at))
 
     def verify(self, text: str, context_id: str) -> Ticket | None:
-        """The ticket in `text`; None if it is invalid, expired or for another context."""
+        """Decode a ticket. Returns None if it is invalid, expired or for another context."""
+        # During a key rotation, the text has one signed copy for each of the two keys.
         for signed in text.split(".", 1):
             ticket = self._read(signed, context_id)
             if ticket is not None and self._now() < ticket.expires_at:
@@ -83,7 +87,7 @@ class Tickets:
         return None
 
     def check_not_ended(self, ticket: Ticket) -> None:
-        """Raises `Unauthenticated` if the streams of this ticket must end."""
+        """Raise `Unauthenticated` if the ticket's access period is over."""
         if self._now() >= ticket.ends_at:
             raise Unauthenticated("The ticket has ended; open the stream with a new one.")
 
@@ -110,17 +114,18 @@ class Tickets:
 
 
 def seq_in(last_event_id: str) -> str:
-    """The id without a ticket."""
+    """Return the seq from an event id of the form `SEQ` or `SEQ~TICKET`."""
     return last_event_id.partition(SEPARATOR)[0]
 
 
 def ticket_in(last_event_id: str) -> str:
-    """The renewed ticket in an id, "" if there is none."""
+    """Return the ticket from an event id of the form `SEQ~TICKET`, or "" if it has none."""
     return last_event_id.partition(SEPARATOR)[2]
 
 
 class EventIds:
-    """Makes the ids of one stream. `renew` returns a ticket; None if the client has a key."""
+    """Generates the ids of one stream's server-sent events. `renew` returns a fresh ticket to add
+    to each id, and is None if the client uses an API key."""
 
     def __init__(self, renew: Callable[[], str] | None, last_seq: str) -> None:
         """`last_seq`: the seq that the client sent in `Last-Event-ID`, or ""."""
@@ -129,14 +134,15 @@ class EventIds:
         self._highest = int(last_seq) if last_seq.isdecimal() else 0
 
     def for_seq(self, seq: int, is_branch: bool = False) -> bytes:
-        """The id of the event with this seq. Only a switch of the branch lowers it, not a revision
-        of an earlier message."""
+        """Return the event id for a message. Ids decrease only when the active branch changes, so
+        that an update to an earlier message does not rewind the client."""
         self._highest = seq if is_branch else max(self._highest, seq)
         self._last = b"%d" % self._highest
         return self._last + self._ending()
 
     def heartbeat(self) -> bytes:
-        """A comment, or an event without data, which only renews the ticket of the last id."""
+        """Return a heartbeat as an SSE comment. If the stream uses a ticket, the heartbeat also
+        repeats the last event id with a renewed ticket."""
         if self._renew is None:
             return b": heartbeat\n\n"
         return b": heartbeat\nid: %b%b\n\n" % (self._last, self._ending())

@@ -17,7 +17,8 @@ from context_node.state.api.errors import InvalidRequest
 
 
 def trace_requests(tracer: Tracer) -> Middleware:
-    """A middleware that continues the trace in `traceparent`. Probes and pages have no span."""
+    """Build a middleware that continues the trace in the `traceparent` header. Probes and pages get
+    no span."""
 
     @web.middleware
     async def trace(request: web.Request, handler: Handler) -> web.StreamResponse:

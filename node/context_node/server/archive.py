@@ -20,8 +20,8 @@ from context_node.server.options import cache_shares
 logger = logging.getLogger("contextstore.process")
 
 COLD_CONNECT_S, COLD_COMMAND_S = 3.0, 10.0
-"""Timeouts for reads of trimmed messages. They are short because a client waits for the
-response."""
+"""Timeouts for reading messages that remain only in Postgres. They are short because a client is
+waiting."""
 
 UNCHECKED = (
     "The certificate of this Postgres host is not verified, so another machine can impersonate it "
@@ -31,9 +31,9 @@ UNCHECKED = (
 
 
 def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
-    """Return the node's archiver, and add its metrics to `registry`.
+    """Create the node's archiver, and add its metrics to `registry`.
 
-    The archiver gets every event from the start of the node, and copies only while it runs.
+    The archiver tracks changes from now on, but copies nothing until the caller runs it.
     """
     postgres = _postgres_options(node.options.archive)
     archiver = Archiver(
@@ -57,8 +57,8 @@ def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
 
 
 def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:
-    """A function that reads the options for each connection, because the file with the URI may
-    change. It logs one warning for each host whose certificate is not verified."""
+    """Return a function that reads the options for each connection, because the file with the URI
+    may change. It logs one warning for each host whose certificate is not verified."""
     warned: set[str] = set()
 
     def read() -> PostgresOptions:

@@ -1,4 +1,5 @@
-"""The parts that only a node in a cluster has."""
+"""Assembles the components that a node needs only in a cluster, such as membership and Raft's
+transport."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -23,11 +24,11 @@ from context_node.server.options import NodeOptions
 from context_node.storage.disk import Worker
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
-"""Runs a task under a name."""
+"""A function that runs a coroutine as a named background task."""
 
 
 class ClusterParts:
-    """Creates these parts and starts their loops."""
+    """Creates a node's cluster components and starts their background loops."""
 
     def __init__(
         self,
@@ -44,8 +45,8 @@ class ClusterParts:
         spawn: Spawn,
         spawn_harmless: Spawn,
     ) -> None:
-        """A task of `spawn` that fails ends the process; the failure of a task of `spawn_harmless`
-        is only logged."""
+        """Create the components. If a task started with `spawn` fails, the process exits. Failures
+        of tasks started with `spawn_harmless` are only logged."""
         self.options, now_ms = options.cluster, clock.now_ms
         self.members = Members(store, options.node_name, options.revision)
         self.connections = MemberConnections(

@@ -25,5 +25,5 @@ class CannotStart(click.ClickException):
 
 
 def stopped_by(signal_number: int) -> int:
-    """The exit code of a command that a signal ended, as shells show it."""
+    """Return the exit code of a command that a signal ended, as shells show it."""
     return 128 + signal_number

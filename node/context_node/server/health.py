@@ -1,4 +1,4 @@
-"""The conditions of this node: it measures them, and logs those of the whole cluster.
+"""Detects this node's health conditions, such as a slow disk, and logs those of the whole cluster.
 
 Also keeps new data off a full disk, see `storage/disk.py`.
 """
@@ -24,10 +24,10 @@ from context_node.storage.disk import BALLAST_BELOW_BYTES, BALLAST_BYTES, DiskAc
 logger = logging.getLogger("contextstore.node")
 
 LOOK_S = 1.0
-"""Interval between two measurements."""
+"""Interval between two health checks."""
 
 RECENT_S = 30.0
-"""Time for which refused requests and stalls count."""
+"""The period over which refused requests and stalls are counted."""
 
 REJECTIONS_MIN = 30
 """Refused requests in `RECENT_S` that make a node overloaded: one a second."""
@@ -36,17 +36,17 @@ PAUSES_MIN = 3
 """Stalls in `RECENT_S` that make a node stalled. A single one is not worth an alert."""
 
 REPLACED_S = 10.0
-"""Time after which a replica that refuses requests has stopped. One that is being replaced by a
-newer copy refuses them for a moment too."""
+"""How long a replica must have been failing before it is reported as stopped. A replica also fails
+briefly while a newer copy replaces it."""
 
 CRASHES_MIN = 3
-"""Crashes in `CRASHES_MS` that make a node a restarting one."""
+"""The number of crashes within `CRASHES_MS` at which a node reports that it keeps restarting."""
 
 CRASHES_MS = 10 * 60 * 1000
 
 ENDING_S, ENDING_SHARE = 14 * 86_400.0, 0.2
-"""A certificate expires soon in the last two weeks, or in the last fifth of a shorter life. Tools
-renew certificates earlier than that."""
+"""A certificate is reported as expiring in its last two weeks, or in the last fifth of its lifetime
+if that is shorter. Renewal tools act earlier than that."""
 
 
 class Recent:
@@ -67,7 +67,8 @@ class Recent:
 
 @dataclass
 class HealthWatch:
-    """The conditions of one node. Call `use`, then `run`."""
+    """Monitors one node for health conditions, such as a full disk or overload. Call `use`, then
+    `run`."""
 
     store: ReplicaStore
     disk: DiskAccess
@@ -78,9 +79,11 @@ class HealthWatch:
     full_nodes: Callable[[], Iterable[int]]
     """Returns the numbers of the other nodes whose disks are full."""
     disk_rooms: Callable[[], Mapping[int, int]]
-    """Returns `DiskSpace.room_bytes` of those other nodes that have little, by number."""
+    """Returns the usable disk space in bytes of each other node that is short of space, by node
+    number."""
     compare: Callable[[], dict[NodeCondition, str]]
-    """See `MembersWatch.compare`."""
+    """Returns the conditions found by comparing this node with its peers, such as clock skew, each
+    with an explanation."""
     has_corrupt_files: Callable[[], bool]
 
     def __post_init__(self) -> None:
@@ -91,14 +94,15 @@ class HealthWatch:
         self._logged: frozenset[tuple[str, str]] = frozenset()
 
     def use(self, refused: Callable[[], int], credentials: Iterable[Credentials]) -> None:
-        """`refused` returns the number of requests that a limit has refused since the start."""
+        """Set the certificates to monitor, and `refused`, which returns the total number of
+        requests refused because of overload."""
         self._refused = refused
         self._credentials = credentials
 
     # --- reports ------------------------------------------------------------------------------
 
     def conditions(self) -> tuple[NodeCondition, ...]:
-        """The present conditions of this node."""
+        """Return the health conditions that this node has now."""
         store, space, compared = self.store, self.store.space, self.compare()
         known = {
             NodeCondition.RESTARTING: self.is_restarting,
@@ -120,7 +124,7 @@ class HealthWatch:
         return tuple(condition for condition, is_there in known.items() if is_there)
 
     def report(self) -> NodeHealth:
-        """The conditions, and what they depend on."""
+        """Return the node's health conditions, with its disk space and certificate expiry."""
         space, ends = self.store.space.found, self.certificate_expires_at()
         return NodeHealth(
             self.conditions(),
@@ -131,12 +135,13 @@ class HealthWatch:
         )
 
     def crashes(self) -> int:
-        """The number of recent runs of this node that did not end with a stop."""
+        """Count this node's crashes within the last `CRASHES_MS`."""
         log = self.store.log
         return 0 if log is None else log.notes.crashes_since(self.clock.own_ms() - CRASHES_MS)
 
     def _has_future_times(self) -> bool:
-        """Whether a shard's time stands still. In a cluster, a majority must see it so."""
+        """Return whether a shard has logged a timestamp in the future, which freezes the shard's
+        time. In a cluster, a majority of the clocks must agree."""
         passed_ms = self.clock.passed_ms()
         latest_ms = max(passed_ms, self.clock.now_ms()) + 2 * SKEW_MS
         return passed_ms > 0 and self.store.logged_ms() > latest_ms
@@ -147,11 +152,12 @@ class HealthWatch:
 
     @property
     def is_restarting(self) -> bool:
-        """Whether this node keeps ending without being stopped."""
+        """Whether this node is in a crash loop."""
         return self.crashes() >= CRASHES_MIN
 
     def certificate_expires_at(self) -> float | None:
-        """The Unix time at which the first certificate ends; None without TLS."""
+        """Return the earliest expiry of the node's certificates as a Unix time, or None without
+        TLS."""
         return min((one.ends for one in self._validities()), default=None)
 
     def _is_certificate_expiring(self) -> bool:
@@ -167,8 +173,8 @@ class HealthWatch:
     # --- measuring ----------------------------------------------------------------------------
 
     async def run(self, conditions: Callable[[], Iterable[tuple[str, str]]]) -> None:
-        """Measure until cancelled. `conditions` returns those of all nodes, by name, for the
-        log."""
+        """Check the node's health until cancelled. `conditions` returns (node name, condition)
+        pairs for the whole cluster, and changes in them are logged."""
         loop = asyncio.get_running_loop()
         while True:
             await self._measure_space()
@@ -182,6 +188,7 @@ class HealthWatch:
     def _note_failed_replicas(self, now: float) -> None:
         engine = self.store.engine
         replicas = [] if engine is None else engine.replicas.values()
+        # Divergence and corruption are reported as conditions of their own.
         failed = [
             one
             for one in replicas
@@ -190,7 +197,7 @@ class HealthWatch:
         self._failed_since = {one: self._failed_since.get(one, now) for one in failed}
 
     def note_stop(self) -> None:
-        """The node is being stopped, so this run will not count as a crash. May be repeated."""
+        """Record a deliberate stop, so that this run does not count as a crash. Safe to repeat."""
         engine, log = self.store.engine, self.store.log
         if engine is not None and not engine.is_failed and log is not None and log.notes.starts:
             engine.with_log(lambda log: log.notes.forget_starts())
@@ -200,14 +207,15 @@ class HealthWatch:
         owed = sum(one.owed_bytes() for one in self.store.shards.all() if one.failure is None)
         charged = space.charged_bytes
         found = await asyncio.to_thread(self.disk.space, self.data_dir)
+        # Writes that were accepted during the measurement may be missing from it.
         space.take(found, owed + space.charged_bytes - charged)
         if found and 4 * BALLAST_BYTES < found.free_bytes < BALLAST_BELOW_BYTES:
             await asyncio.to_thread(self.disk.hold_ballast, self.data_dir)
 
     def _limit_shards(self) -> None:
-        """Give each shard the room that most of its voters have, and refuse all new data if most
-        are on full disks. A shard with a majority elsewhere goes on; its leadership moves to one of
-        those nodes."""
+        """Limit each shard's writes to the disk space that a majority of its voters have. A shard
+        refuses new data when no majority has space. Otherwise it goes on, and its leadership moves
+        away from a full disk."""
         space, full, rooms = self.store.space, set(self.full_nodes()), self.disk_rooms()
         for replica in self.store.shards.all():
             if replica.failure is not None:
@@ -220,6 +228,7 @@ class HealthWatch:
                 space.room_bytes if voter == own else rooms.get(host_node(voter), math.inf)
                 for voter in voters
             )
+            # The lower median is the largest amount that a majority can still store.
             room = each[(len(each) - 1) // 2] if each else math.inf
             if not space.is_full:  # The reports of the others lack the newest writes.
                 room = min(room, space.room_bytes)

@@ -17,7 +17,8 @@ from context_node.base.config.settings import MIB
 from context_node.base.memory_limit import UNLIMITED_BYTES
 
 HEADROOM_BYTES, HEADROOM_SHARE = 176 * MIB, 0.3
-"""The memory that stays free for a burst: this size, or this share of a small limit."""
+"""The memory to keep free for bursts: this many bytes, or this share of the limit if that is
+less."""
 
 CHECK_S = 0.25
 
@@ -30,11 +31,12 @@ _HAS_GLIBC = hasattr(_libc, "gnu_get_libc_version")
 
 
 def tune_allocator(limit_bytes: int) -> None:
-    """Make glibc return large blocks to the system when they are freed. Its own threshold rises to
-    the largest block seen, and then the heap of each thread keeps the size of its worst moment.
+    """Make glibc return large freed blocks to the system. By default its threshold rises to the
+    largest block seen, so each thread's heap stays at its peak size.
 
-    With a small limit, start the program again with glibc as the allocator of Python's objects too.
-    Python's own is faster, but one object keeps an arena of 1 MiB, and a burst leaves dozens."""
+    With a small memory limit, re-execute the process with `PYTHONMALLOC=malloc`. Python's own
+    allocator is faster, but one live object pins an arena of 1 MiB, and a burst leaves dozens.
+    """
     if _HAS_GLIBC and limit_bytes < UNLIMITED_BYTES and "PYTHONMALLOC" not in os.environ:
         words = [sys.executable, *sys.orig_argv[1:]]
         os.execve(sys.executable, words, {**os.environ, "PYTHONMALLOC": "malloc"})
@@ -43,13 +45,14 @@ def tune_allocator(limit_bytes: int) -> None:
 
 
 async def watch_memory(limit_bytes: int, release: Callable[[int], None]) -> None:
-    """Until cancelled, call `release` with the number of bytes by which the process is too near to
-    `limit_bytes`. Does nothing on other systems than Linux."""
+    """Watch the process's memory until cancelled. When it nears `limit_bytes`, call `release` with
+    the number of bytes to free. Works only on Linux."""
     wanted = limit_bytes - min(HEADROOM_BYTES, int(limit_bytes * HEADROOM_SHARE))
     has_statm = await asyncio.to_thread(_STATM.exists)
     while True:
         await asyncio.sleep(CHECK_S)
         if has_statm and private_bytes() > wanted:
+            # Returning freed memory to the system may be enough, and costs no cache entries.
             if _HAS_GLIBC:
                 await asyncio.to_thread(_libc.malloc_trim, 0)
             if (excess := private_bytes() - wanted) > 0:
@@ -57,15 +60,16 @@ async def watch_memory(limit_bytes: int, release: Callable[[int], None]) -> None
 
 
 def free_memory(limit_bytes: int) -> Callable[[], float]:
-    """A function for the bytes that are left below the limit. A limit that may be only assumed
-    slows large requests down, but never stops them."""
+    """Return a function that measures how many bytes of memory are left below the limit."""
     if not _STATM.exists():
         return lambda: math.inf
+    # Such a limit may be only an assumption, so it may slow large requests down but must never
+    # block them.
     least = FREE_BYTES_MIN if limit_bytes >= UNLIMITED_BYTES else 0
     return lambda: max(least, limit_bytes - private_bytes())
 
 
 def private_bytes() -> int:
-    """The resident memory of the process without mapped files, which the kernel can drop."""
+    """Return the resident memory of the process without mapped files, which the kernel can drop."""
     resident, shared = map(int, _STATM.read_text().split()[1:3])
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")

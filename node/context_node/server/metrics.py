@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from context_node.jobs.embeddings.embeddings import Embeddings
 
 MEASURE_S_MAX = 0.2
-"""Time after which a scrape leaves out the sizes. Only the first look at a prefix in a shard takes
-long, so a later scrape has them."""
+"""Maximum time that a scrape spends measuring tenants' storage before it omits that metric. Only
+the first measurement is slow, so a later scrape will have it."""
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class Metrics(Collector):
 
 
 def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -> CollectorRegistry:
-    """All metrics of a node, except those of its archive."""
+    """Build a registry with all metrics of a node, except the archive's."""
     keys = KeyRing() if keyring is None else keyring
 
     def read() -> Iterator[Metric]:
@@ -71,8 +71,8 @@ def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -
 
 
 def node_metrics(node: Node) -> Iterator[Metric]:
-    """Metrics of one node. Without an engine (at the start and while the disk is full) it has only
-    `ready`, `memory_limit_bytes` and `disk_full_recoveries`."""
+    """Yield the general metrics of a node. While its storage is closed, at startup or on a full
+    disk, only `ready`, `memory_limit_bytes` and `disk_full_recoveries` exist."""
     yield gauge("ready", "1 while the node serves.", int(node.state.is_ready))
     yield gauge(
         "memory_limit_bytes",
@@ -209,8 +209,9 @@ def node_metrics(node: Node) -> Iterator[Metric]:
 
 
 def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
-    """What the replicas of this node hold, by shard, as of their last flush. A sum over nodes would
-    count every replica; the dashboard takes the one with the highest `shard_stored_index`."""
+    """Yield the amount of data in each of this node's replicas, as of its last flush. A sum over
+    nodes would count every replica, so the dashboard takes the one with the highest
+    `shard_stored_index`."""
     yield gauge("cluster_shards", "Shards of the cluster.", shards.count)
     # A replica that waits for its first snapshot has applied nothing.
     stores = [
@@ -235,8 +236,8 @@ def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
 
 
 def _health_metrics(node: Node) -> Iterator[Metric]:
-    """The conditions of all nodes and shards as this node knows them, and what its own depend on.
-    Complete also while the node has no engine."""
+    """Yield the health of all nodes and shards as this node sees it, and its own disk space,
+    certificates and crashes. This also works while storage is closed."""
     watch = node.cluster.watch if node.cluster else None
     conditions = GaugeMetricFamily(
         "contextstore_node_condition",
@@ -304,7 +305,7 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
 
 
 def _service_metrics(services: Mapping[OutsideService, ServiceHealth]) -> Iterator[Metric]:
-    """Metrics of the outside services that the node has."""
+    """Yield the health of the external services that the node uses, such as Postgres."""
     healthy = GaugeMetricFamily(
         "contextstore_service_healthy", "1 while an outside service works.", labels=["service"]
     )
@@ -321,8 +322,8 @@ def _service_metrics(services: Mapping[OutsideService, ServiceHealth]) -> Iterat
 
 
 def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]:
-    """Metrics of a node's archiver, for the shards that the node leads, and of its reads of trimmed
-    messages."""
+    """Yield the archiver's metrics for the shards that the node leads, and the metrics of reads
+    from Postgres."""
     counters = archiver.counters
     yield gauge(
         "archive_lag_messages",
@@ -368,8 +369,7 @@ def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]
 
 
 def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Metric]:
-    """Metrics of the compactors that run outside the state machine, for the shards that the node
-    leads."""
+    """Yield the metrics of summary and webhook compactions, for the shards that the node leads."""
     counters = compactors.counters
     yield gauge(
         "compactions_due",
@@ -387,8 +387,9 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
 
 
 def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
-    """Metrics of the API keys that have a prefix or a limit. Keys with the same label add up, and
-    the storage limit is the lowest of theirs."""
+    """Yield the metrics of API keys that have a prefix or a limit. Keys with the same label are
+    summed, and report their lowest storage limit."""
+    # The last key with a label wins below, so the lowest limit must sort last.
     known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
     keys = {keyring.label(key.key_id): key for key in known if key.is_restricted}
     counts = defaultdict[str, list[KeyCounts]](list)
@@ -426,7 +427,8 @@ def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> I
 
 
 def _sizes(shards: ShardDirectory, prefixes: list[str]) -> list[int]:
-    """The size for each prefix; none after `MEASURE_S_MAX`."""
+    """Return the stored bytes under each id prefix, in the shards that this node leads. Returns an
+    empty list if that takes longer than `MEASURE_S_MAX`."""
     sizes, until_s = [0] * len(prefixes), time.monotonic() + MEASURE_S_MAX
     for replica in shards.all():
         if time.monotonic() > until_s:
@@ -438,7 +440,8 @@ def _sizes(shards: ShardDirectory, prefixes: list[str]) -> list[int]:
 
 
 def _embedding_metrics(embeddings: "Embeddings | None") -> Iterator[Metric]:
-    """Metrics of the embedding model and of its queue. They are 0 on a node without a model."""
+    """Yield the metrics of the embedding model and its queue. They are 0 on a node without a
+    model."""
     counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters
     queued = 0 if embeddings is None else embeddings.indexer.queued
     yield gauge("embeddings_queued", "Contexts that wait for vectors.", queued)

@@ -66,7 +66,8 @@ PROBE_BYTES = 8 << 20
 
 
 class Node:
-    """The whole service of one process. Call `start`, use `service`, call `stop`."""
+    """One Context Store node, without its HTTP server. Call `start`, use `service`, then call
+    `stop`."""
 
     def __init__(
         self,
@@ -93,14 +94,14 @@ class Node:
         """Tasks that the node needs: the process exits if one fails."""
         self._harmless_tasks = Tasks(self._harmless_task_failed)
         self._lasting_tasks = Tasks(self._harmless_task_failed)
-        """They go on while the node recovers from a fault of its disk."""
+        """Background tasks that keep running while the node recovers from a disk fault."""
         self.clock = ClusterClock(
             now_ms,
             self._loop.time,
             logged_ms=lambda: self.store.logged_ms(),
             count_members=lambda: 1 if self.cluster is None else len(self.cluster.members.all()),
         )
-        """Every command takes its time from here."""
+        """The source of the timestamps in all commands that this node proposes."""
         self._random_bytes = random_bytes
         self._on_fatal = on_fatal
         self._make_worker = make_worker
@@ -108,12 +109,13 @@ class Node:
         self._archive_note: Callable[[Replica, Event], None] | None = None
         self._archive_lag: Callable[[], ArchiveView | None] = lambda: None
         self.services: dict[OutsideService, ServiceHealth] = {}
-        """The outside services in use. The caller adds those of the parts that it runs."""
+        """The health of each external service in use. The caller adds entries for the archiver and
+        compactors, which it runs."""
         self.windows = WindowCache(options.window_cache_bytes)
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()
-        """Measures while the caller runs it."""
+        """The node's health monitor. The caller must run it."""
         self.cluster = self._make_cluster(make_transport) if options.cluster.is_on else None
         self.admin = None if self.cluster is None else self.cluster.admin
         self.overview = self.admin or self._make_status()
@@ -131,7 +133,8 @@ class Node:
         self.runs = Scheduler(
             self.store, options.rules, self.clock.now_ms, self.histories.stored_messages
         )
-        """For the compactors, which the caller runs."""
+        """Schedules summary and webhook compactions. The caller runs the compactors that perform
+        them."""
         self.admission = Admission(options.limits.admission)
         if self.cluster is not None:
             members, connections = self.cluster.members, self.cluster.connections
@@ -155,15 +158,16 @@ class Node:
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
     def signing_keys(self) -> tuple[bytes, ...]:
-        """The keys for what clients bring back, newest first. All nodes of a cluster share one.
-        Raises `OSError`."""
+        """Return the keys that sign stream tickets and window checkpoints, newest first. The nodes
+        of a cluster have a key in common. Raises `OSError`."""
         if self.cluster is not None:
             return self.cluster.connections.secrets.keys(b"ctxp signing")
         return (self._own_key,)
 
     @cached_property
     def _own_key(self) -> bytes:
-        """Read at its first use: then the data directory exists."""
+        """The signing key of a standalone node. It is read lazily, because the data directory may
+        not exist at first."""
         return signing_key(Path(self.options.data_dir))
 
     def _make_store(self) -> ReplicaStore:
@@ -317,14 +321,16 @@ class Node:
         note: Callable[[Replica, Event], None],
         lag: Callable[[], ArchiveView | None] = lambda: None,
     ) -> None:
-        """Read trimmed messages from `cold`, and pass every event of every replica to `note` before
-        subscribers get it. `note` must be quick and must not raise. `lag` is for reports."""
+        """Attach an archive. `cold` reads messages that are no longer on disk, and `lag` reports
+        the backlog. `note` gets every replica's events before subscribers do, and must be quick and
+        never raise."""
         self.histories.cold = cold
         self._archive_note = note
         self._archive_lag = lag
 
     def conditions(self) -> list[tuple[str, str]]:
-        """The conditions of all nodes as this one knows them, each with the node's name."""
+        """Return the health conditions of all nodes as this node knows them, as (node name,
+        condition) pairs."""
         if self.cluster is None:
             return [(self.options.node_name, condition) for condition in self.health.conditions()]
         return [(node.name, condition) for node, condition in self.cluster.watch.conditions()]
@@ -343,6 +349,7 @@ class Node:
         except StoreRemoved:
             if not self.options.cluster.renew_removed:
                 raise
+            # The second attempt erases the data directory and joins as a new node.
             await self._open()
         if self._bucket_watch is not None:
             self._lasting_tasks.spawn(self._bucket_watch.run(), "bucket")
@@ -410,8 +417,8 @@ class Node:
         self.state.open()
 
     async def stop(self, failure: BaseException | None = None) -> None:
-        """Transfer leaderships, store all changes and close. Refuses new requests; the caller waits
-        for current ones first. The other nodes learn of a `failure`."""
+        """Transfer leaderships, store all changes and close. New requests are refused, so the
+        caller should let running ones finish first. A `failure` is reported to the other nodes."""
         self.state.close("The node is stopping.")
         if failure is None:
             self.health.note_stop()
@@ -502,6 +509,7 @@ class Node:
             if event.kind == "erased":
                 return
             self.windows.forget(event.context_id)
+            # Erased text must not survive in any cache.
             if self.histories.cold is not None:
                 self.histories.cold.forget(event.context_id)
         if self._archive_note is not None:
@@ -517,7 +525,8 @@ class Node:
             self.cluster.consistency_checks.note(replica, mark)
 
     async def _compare(self, replica: Replica) -> bool:
-        """See `Scrub`."""
+        """Compare a replica with the shard's other replicas, for the periodic integrity check.
+        Returns False if the comparison must be tried again."""
         try:
             return self.admin is None or note_comparison(
                 replica, await self.admin.compare(replica.shard)
@@ -541,7 +550,7 @@ class Node:
     def _task_failed(self, _task: "asyncio.Task[None]", error: BaseException) -> None:
         engine = self.store.engine
         if isinstance(error, StoreRemoved) and engine is not None and not engine.is_failed:
-            # So the next start does not use the replicas that are still on the disk.
+            # Record the removal, so that the next start does not use the replicas left on the disk.
             engine.with_log(lambda log: log.notes.note_removed())
         self._on_fatal(error)
 

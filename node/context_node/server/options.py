@@ -29,28 +29,31 @@ from context_node.storage.sqlite import Synchronous
 from context_windows.compaction.revisions import REVISION
 
 RESERVED_BYTES = 256 * MIB
-"""Memory that is no cache: the code, all vocabularies, the log and changes that await a flush."""
+"""Memory reserved for everything but caches: code, tokenizer vocabularies, the Raft log and
+unflushed changes."""
 
 CACHED_SHARE = 0.8
-"""The share of the other memory that caches get. The rest is for requests and fragmentation."""
+"""The share of the memory above `RESERVED_BYTES` that caches get. The rest is for requests and
+fragmentation."""
 
 CACHES_BYTES_MIN = 32 * MIB
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeOptions(Settings):
-    """The settings, what `node_options` makes from them, and what only tests change."""
+    """A node's settings, extended by the values that `node_options` derives from them and by hooks
+    for tests."""
 
     bucket: Destination | None = None
     """The object storage of files; None keeps them on the nodes."""
     peer_tls: Credentials | None = None
-    """The certificate for other nodes; None without TLS between them."""
+    """The TLS credentials for connections between nodes, or None if these use no TLS."""
     memory_bytes: int = 512 << 20
     """The memory that the process may use: `memory_limit`, or the limit of its container."""
     window_cache_bytes: int = 64 << 20
     """Maximum size of the cache of rendered windows."""
     state_cache_bytes: int = 64 << 20
-    """Cache that all state databases share."""
+    """Total size of the SQLite page caches of all shards."""
     retry_full_disk_s: float = 1.0
     """Interval between checks for space on a full disk."""
     version: str = __version__
@@ -58,15 +61,16 @@ class NodeOptions(Settings):
     """The newest revision of commands that this node understands (`state/shard/commands.py`).
     Only tests set an older one."""
     disk: DiskAccess = REAL_DISK
-    """File system calls for all files."""
+    """The interface to the file system, which tests can replace."""
     log_synchronous: Synchronous = "FULL"
     state_synchronous: Synchronous = "NORMAL"
     exclusive_state: bool = False
-    """These three are as in `LogOptions` and `StateOptions`."""
+    """Whether the shards' SQLite databases use exclusive locking. See `StateOptions`."""
 
     @property
     def rules(self) -> Rules:
-        """The settings that this node's commands carry."""
+        """The limits that this node writes into its commands, so that all replicas apply a command
+        with the same limits."""
         return Rules(
             window_items_max=self.window_items_max,
             keys_max=self.idempotency_keys_max,
@@ -77,7 +81,8 @@ class NodeOptions(Settings):
 
     @property
     def defaults(self) -> Defaults:
-        """The defaults of contexts. The default model decides what other settings leave open."""
+        """The default settings of new contexts. The budget and tokenizer follow from the default
+        model unless they are configured."""
         others = Defaults(
             trigger_ratio=self.default_trigger_ratio,
             target_ratio=self.default_target_ratio,
@@ -115,9 +120,9 @@ class CacheShares(NamedTuple):
     """The maximum size of each cache, in bytes."""
 
     windows: int
-    """Windows as they were written for reads."""
+    """The cache of rendered windows."""
     contexts: int
-    """Loaded contexts."""
+    """The cache of contexts that are loaded in memory."""
     pages: int
     """SQLite's page caches of all state databases."""
     archive: int
@@ -125,8 +130,8 @@ class CacheShares(NamedTuple):
 
 
 def cache_shares(limit_bytes: int) -> CacheShares:
-    """The caches of a process that may use `limit_bytes`. Rendered windows get most: they save the
-    most time per byte, and the kernel caches pages too."""
+    """Divide the memory limit among the caches. Rendered windows get the most, because they save
+    the most time per byte, and the kernel also caches database pages."""
     percent = max(CACHES_BYTES_MIN, int((limit_bytes - RESERVED_BYTES) * CACHED_SHARE)) // 100
     return CacheShares(
         windows=74 * percent, contexts=15 * percent, pages=7 * percent, archive=4 * percent
@@ -134,8 +139,8 @@ def cache_shares(limit_bytes: int) -> CacheShares:
 
 
 def _within_memory(settings: Settings, limit_bytes: int) -> Settings:
-    """The defaults of the largest buffers suit `UNLIMITED_BYTES`. With less memory, those that were
-    left at their defaults shrink: to a quarter at half of it."""
+    """Shrink the largest buffers if the memory limit is below `UNLIMITED_BYTES`. With half the
+    memory, they get a quarter of their size. Values that differ from the default are kept."""
     share = min(1.0, limit_bytes / UNLIMITED_BYTES) ** 2
 
     def scaled(given: int, default: int) -> int:
@@ -170,7 +175,8 @@ def _check_addresses(cluster: ClusterOptions) -> None:
 
 
 def _file_bucket(settings: Settings) -> Destination | None:
-    """The object storage of files, if there is one. Raises CannotStart for an invalid URL."""
+    """Open the object storage for files, if one is configured. Raises `CannotStart` for an invalid
+    URL."""
     if settings.files_url is None:
         return None
     # Unusable credentials do not prevent a start. The node reports them, and waits for new ones.

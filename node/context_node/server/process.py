@@ -147,7 +147,8 @@ def log_internal_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]
 
 
 async def run(settings: Settings, *, is_dev: bool) -> int:
-    """As `run_process`, in the running event loop."""
+    """Run a node in the current event loop until a signal or a fatal error. Returns the exit code.
+    Raises `CannotStart`."""
     shutdown = Shutdown()
     try:
         client_tls = credentials(settings.tls_cert_file, settings.tls_key_file)
@@ -263,7 +264,7 @@ def build_http_api(
 
 
 def client_url(settings: Settings, port: int) -> str:
-    """The URL that a node advertises to clients. `port` is the one that it listens on."""
+    """Return the URL that a node advertises to clients. `port` is the one that it listens on."""
     cluster = settings.cluster
     if cluster.client_url is not None:
         return cluster.client_url
@@ -275,15 +276,16 @@ def client_url(settings: Settings, port: int) -> str:
 
 
 def allowed_hosts(settings: Settings) -> tuple[str, ...]:
-    """The setting, and the host that a node of a cluster advertises."""
+    """Return the setting `allowed_hosts`, plus the host that a node in a cluster advertises to
+    clients."""
     if not settings.cluster.is_on:
         return settings.allowed_hosts
     return (*settings.allowed_hosts, client_url(settings, settings.port).partition("://")[2])
 
 
 def connections_max(settings: Settings) -> int:
-    """The setting `connections_max`, or fewer, with a warning, if the limit of open files does not
-    allow as many."""
+    """Return the setting `connections_max`, or fewer, with a warning, if the limit of open files
+    does not allow as many."""
     files_max = raise_files_limit()
     allowed = connections_within(files_max, settings.shards)
     if allowed >= settings.limits.connections_max:
@@ -315,7 +317,7 @@ def raise_files_limit() -> int:
 
 
 def connections_within(files_max: int, shards: int) -> int:
-    """The number of connections that a limit of `files_max` open files allows, at least
+    """Return the number of connections that a limit of `files_max` open files allows, at least
     CONNECTIONS_MIN.
 
     Files for the databases are reserved first: many clients must not make a write to disk fail.
@@ -430,12 +432,13 @@ def notify_systemd() -> None:
     if path := os.environ.get("NOTIFY_SOCKET"):
         # A container may inherit the variable without the socket.
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+            # A leading @ stands for Linux's abstract socket namespace.
             systemd.sendto(b"READY=1", "\0" + path[1:] if path.startswith("@") else path)
 
 
 def banner(settings: Settings, url: str, contexts: int, *, is_all: bool) -> str:
-    """The text that `contextstore dev` prints when the node is ready. `is_all`: whether there are
-    no more than `contexts`."""
+    """Return the text that `contextstore dev` prints when the node is ready. `is_all` is False if
+    the node has more contexts than were counted."""
     held = f"{contexts:,}" if is_all else f"more than {contexts - 1:,}"
     word = "context" if contexts == 1 and is_all else "contexts"
     access = "clients with an API key"
@@ -463,8 +466,8 @@ Ctrl-C stops it.
 
 
 async def stop(settings: Settings, node: Node, server: HttpServer, shutdown: Shutdown) -> None:
-    """Stop the node in the order of the module's docstring. A failed node does not drain, as it can
-    no longer serve."""
+    """Drain and stop the HTTP server, then stop the node. A failed node is not drained, because it
+    can no longer serve."""
     was_ready = node.state.is_ready
     if shutdown.fatal is None:
         node.health.note_stop()
@@ -488,15 +491,15 @@ FILES_POLL_S = 1.0
 def credentials(
     certificate: Path | None, key: Path | None, authority: Path | None = None
 ) -> Credentials | None:
-    """The certificate of a port; None without TLS. Raises `TlsError`."""
+    """Load the TLS credentials of a port, or return None without TLS. Raises `TlsError`."""
     if certificate is None or key is None:
         return None
     return Credentials(TlsFiles(certificate, key, authority))
 
 
 def key_ring(settings: Settings, secrets: ClusterSecrets | None) -> KeyRing | None:
-    """The node's API keys, also those of the cluster secrets; None in open mode. Raises CannotStart
-    if the file or a key is not valid."""
+    """Load the node's API keys, including those derived from the cluster secrets. Returns None in
+    open mode. Raises `CannotStart` if the file or a key is invalid."""
     if settings.open_mode:
         return None
     try:
@@ -512,8 +515,8 @@ def key_ring(settings: Settings, secrets: ClusterSecrets | None) -> KeyRing | No
 
 @dataclass(slots=True)
 class Reloaded:
-    """Keys, certificates or secrets from files. If the new files are not valid, the last valid
-    content stays in use."""
+    """Reloads keys, certificates or secrets from their files, and logs the result. If the new files
+    are invalid, the last valid content stays in use."""
 
     name: str
     held: Reloadable

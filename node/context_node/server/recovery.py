@@ -27,16 +27,17 @@ BELONGS = (
 )
 
 REPLICATED_NODES_MIN = 3
-"""A smaller cluster has one replica of each shard, so it cannot repair one."""
+"""Minimum cluster size at which data is replicated. A smaller cluster has one replica of each
+shard, so it cannot repair a damaged one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """Opens the replicas of `store`."""
+    """Recovers a node's replicas from disk, at startup and after a disk fault."""
 
     store: ReplicaStore
     cluster: ClusterParts | None
-    """None for a node without a cluster."""
+    """The node's cluster components, or None on a standalone node."""
     health: HealthWatch
     options: NodeOptions
     now_ms: Callable[[], int]
@@ -44,8 +45,8 @@ class Recovery:
     async def open(
         self, make_engine: Callable[[LogStore], Engine], *, is_process_start: bool
     ) -> tuple[Engine, LogNotes]:
-        """Read the log, join the cluster and open the replicas. Raises as `Node.start`, and then
-        leaves no file and no port open."""
+        """Read the Raft log, join the cluster and open the replicas. On failure, close all files
+        and ports, and raise one of the errors that `Node.start` lists."""
         store, cluster = self.store, self.cluster
         store.directory.create()
         now_ms = self.now_ms()
@@ -74,8 +75,9 @@ class Recovery:
         return engine, log.notes
 
     def replace_corrupt_log(self, error: StorageCorrupt) -> bool:
-        """Give a member an empty log, with which it returns to the cluster without replicas: they
-        may have forgotten votes and entries (P14). False if that is no cure for `error`."""
+        """Replace a corrupt Raft log by an empty one. The node then rejoins without its replicas,
+        which may have forgotten votes and entries (P14). Returns False if `error` is about another
+        file, or if the data is not replicated."""
         directory = self.store.directory
         if error.path != directory.log_path:
             return False
@@ -119,23 +121,24 @@ class Recovery:
             raise StorageFailed(str(self.options.data_dir), "start", BELONGS)
 
     async def report_failure(self, error: BaseException) -> None:
-        """Tell the other nodes why this one ends."""
+        """Report this node's fatal error to the other nodes."""
         if self.cluster is not None and not isinstance(error, StoreRemoved | StoreCopied):
             restarting = (NodeCondition.RESTARTING,) if self.health.is_restarting else ()
             reason = str(error) or type(error).__name__
             await self.cluster.status.send_notice((*restarting, NodeCondition.FAILED), reason)
 
     async def _note_start(self, log: LogStore, now_ms: int) -> None:
-        """Record the start before the recovery, which needs the most memory. A node that keeps
-        crashing says so to the others at once. It may crash again before its first report."""
+        """Record the start before recovery, which is when the node is most likely to run out of
+        memory. A node in a crash loop notifies its peers at once, because it may not live until its
+        first regular report."""
         log.notes.note_start(now_ms)
         log.notes.commit()
         if self.cluster is not None and self.health.is_restarting:
             await self.cluster.status.send_notice((NodeCondition.RESTARTING,), "")
 
     async def _recover(self, log: LogStore) -> dict[int, RecoveredShard]:
-        """The replicas of this node: those that the log names, or new ones in an empty
-        directory."""
+        """Return the replicas found in the Raft log, or create new ones if the data directory is
+        empty."""
         store, cluster = self.store, self.cluster
         recovered = log.recover()
         if cluster is not None:

@@ -1,5 +1,5 @@
-"""The client without I/O: what it sends, and what it makes of the responses.
+"""The client's logic without I/O: it builds requests and interprets responses.
 
-Each call is a generator of steps, see `exchange`. `Store` and `AsyncStore` take the steps, and
-send the requests with `transports`.
+Each call is a generator of steps, see `exchange`. `Store` and `AsyncStore` take the steps, and send
+the requests with `transports`.
 """

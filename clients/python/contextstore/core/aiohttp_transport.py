@@ -14,11 +14,13 @@ from contextstore.core.exchange import PROBE_TIMEOUT_S, Probe, Response, Send
 from contextstore.core.options import Timeout
 
 WHOLE_BYTES_MAX = 1 << 20
-"""aiohttp warns about a larger body, unless it can send it in pieces."""
+"""The largest body that is passed to aiohttp as bytes. A larger one is streamed, because aiohttp
+would warn about it."""
 
 
 class _NoResponse(Exception):
-    """Not aiohttp's own error: the code that reads a stream may raise that too, or an `OSError`."""
+    """A request got no complete response. This wraps aiohttp's errors and `OSError`, so that they
+    are not confused with the same errors from the app's code that reads a stream."""
 
 
 class AiohttpTransport:
@@ -36,7 +38,8 @@ class AiohttpTransport:
     async def probe(self, step: Probe) -> Response:
         timeout = (PROBE_TIMEOUT_S,) * 4
         async with (
-            # The app's session may have credentials.
+            # Use a bare session, because the app's may add credentials and the host is not verified
+            # yet.
             aiohttp.ClientSession(connector=self._session.connector, connector_owner=False) as bare,
             await _open(bare, Send("GET", step.url, {}, None), timeout) as response,
         ):

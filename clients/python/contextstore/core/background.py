@@ -1,4 +1,4 @@
-"""Runs work that no call waits for. Its errors are only logged."""
+"""Runs background work, such as lease renewals. Its errors are only logged."""
 
 import asyncio
 import threading
@@ -10,7 +10,7 @@ from contextstore.core.exchange import Signal, Wait, logger
 
 
 class AsyncBackground:
-    """Runs it in tasks."""
+    """Runs background work in asyncio tasks."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
@@ -45,7 +45,7 @@ class AsyncBackground:
 
 
 class Background:
-    """Runs it in threads, which do not keep the process alive."""
+    """Runs background work in daemon threads, which do not keep the process alive."""
 
     def start(self, work: Callable[[], None]) -> None:
         def run() -> None:
@@ -58,7 +58,8 @@ class Background:
             threading.Thread(target=run, name="contextstore", daemon=True).start()
 
     def cancel(self) -> None:
-        """Does nothing: a thread ends at its next request, as the connections are closed."""
+        """Do nothing. Threads cannot be cancelled, but each ends at its next request because the
+        connections are closed."""
 
     def new_signal(self) -> Signal:
         return threading.Event()

@@ -1,7 +1,8 @@
-"""Locks a turn in a cluster that has no leases yet: one of 0.2, or one that is not finalized.
+"""A fallback lock that lets only one worker answer a question, for clusters without leases: those
+that run 0.2, or whose upgrade is not finalized.
 
-A worker claims the turn with an idempotency key, which only one worker can use. If it leaves, it
-uses a second key, and the next claim is free. This module goes with the support of 0.2.
+A worker takes the lock by using an idempotency key, which only one worker can do. It releases the
+lock by using a second key. Remove this module when 0.2 is no longer supported.
 """
 
 from itertools import count
@@ -11,11 +12,13 @@ from contextstore.core.errors import Conflict
 from contextstore.core.exchange import Steps
 
 TIMEOUT_S = 120.0
-"""How long a worker waits for each earlier one, which may have died."""
+"""How long a worker waits for each earlier holder of the lock before it assumes that the holder has
+died."""
 
 
 class Claim:
-    """One worker's claim, for a lease with the id `TURN:WORKER`."""
+    """One worker's lock on a question, built from idempotency keys. `lease_id` has the form
+    `TURN:WORKER`."""
 
     def __init__(self, context: ContextCalls, lease_id: str) -> None:
         self._context, self._lease_id = context, lease_id
@@ -23,7 +26,7 @@ class Claim:
         self._key = ""
 
     def acquire(self) -> Steps[bool]:
-        """Return False if another worker has the turn."""
+        """Try to take the lock. Returns False if another worker holds it."""
         waited_s = self._context.exchange.nodes.clock() - self._began_at
         first = "lease-" + self._lease_id.partition(":")[0]
         for attempt in count():
@@ -53,7 +56,8 @@ class Claim:
 
 
 def _is_free(request: Steps[object]) -> Steps[bool]:
-    """Send a request. Returns False if another one has used its key."""
+    """Send a request, and return False if a different request has already used its idempotency
+    key."""
     try:
         yield from request
     except Conflict as error:

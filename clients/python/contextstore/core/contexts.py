@@ -1,4 +1,4 @@
-"""The calls on one context, as steps of an `Exchange`."""
+"""Builds the requests for one context and parses their responses, without doing I/O."""
 
 import json
 import uuid
@@ -42,11 +42,12 @@ MessageName = int | str
 """The seq or the id of a message."""
 
 INLINE_BYTES_MAX = 2048
-"""A request first names larger settings, and those with tools, by their hash alone."""
+"""Maximum size of the settings that are sent with every request. Larger settings, and any with
+tools, are sent as a hash unless the node asks for them."""
 
 
 class WindowRead(NamedTuple):
-    """Which window a call wants, by the names of the API."""
+    """The options of a window read, named as in the HTTP API."""
 
     format: str
     model: str | None
@@ -56,8 +57,8 @@ class WindowRead(NamedTuple):
     cache_marks: bool = True
 
     def key(self, path: str) -> Key:
-        """For the cache. Windows of different budgets share one place. Raises `TypeError` if
-        something else stands in the place of the format."""
+        """Return the cache key for this read. Reads that differ only in the size of their budget
+        share a key. Raises `TypeError` if `format` is not a string."""
         if not isinstance(self.format, str):
             raise TypeError(
                 'The first argument is the format of the window, as in step("openai", message).'
@@ -84,8 +85,8 @@ def build_settings(
     tools: Tools | EllipsisType | None = ...,
     retention: str | EllipsisType | None = ...,
 ) -> dict[str, Any]:
-    """The settings that were given, by their names in the API. None removes instructions, tools
-    or the retention."""
+    """Convert keyword arguments to the settings of the HTTP API, leaving out those not given. For
+    instructions, tools and retention, None is kept, because it removes the setting."""
     if None not in (trigger, trigger_ratio) and trigger != trigger_ratio:
         raise TypeError("trigger and trigger_ratio are the same setting. Give only one of them.")
     removable = {"instructions": instructions, "tools": tools, "retention": retention}
@@ -106,7 +107,8 @@ def build_settings(
 
 
 def warn_if_shadowed(method: str, path: str) -> None:
-    """Warn if a request has stored a policy whose name, as a string, means a strategy."""
+    """Warn if a request has stored a policy under the name of a built-in strategy, because
+    `policy="NAME"` would select the strategy."""
     folder, _, name = path.partition("?")[0].rpartition("/")
     if method.upper() == "PUT" and folder == "/v1/policies" and name in SIMPLE_STRATEGIES:
         logger.warning(
@@ -118,10 +120,11 @@ def warn_if_shadowed(method: str, path: str) -> None:
 
 
 def context_path(context_id: Any, prefix: str) -> str:
-    """The path of a context. Dots are escaped too, as `..` would mean another path. Raises
-    `ValueError` if the id is no text, as `None` would be one context for everybody."""
+    """Return the URL path of a context. Raises `ValueError` unless the id is a non-empty string, so
+    that users with the id `None` never share a chat."""
     if not isinstance(context_id, str) or not context_id:
         raise ValueError(f'The id of a context is a text such as "chat-42", not {context_id!r}.')
+    # Dots are escaped too, because `..` would be resolved to another path.
     return "/v1/contexts/" + quote(prefix + context_id, safe="").replace(".", "%2E")
 
 
@@ -146,7 +149,8 @@ class ContextCalls:
         self._id = context_id
         self._windows = windows
         self._has_read = False
-        """Whether a model may be working on a window of this object."""
+        """Whether this object has returned a window, so that the next append may be a model's
+        answer."""
         self._use(settings)
 
     def _use(self, settings: Mapping[str, Any]) -> None:
@@ -158,7 +162,7 @@ class ContextCalls:
         return read._replace(model=read.model or self.settings.get("model"))
 
     def append(self, messages: Iterable[Any], **options: Any) -> Steps[Appended]:
-        """`options` are those of `_append`."""
+        """Append messages to the context. See `_append` for the `options`."""
         return parse_response(Appended, (yield from self._append(messages, **options)))
 
     def step(
@@ -173,6 +177,7 @@ class ContextCalls:
         appended = parse_response(Appended, body)
         if patch is not None:
             return self._window(read, held, patch, appended)
+        # The append succeeded but returned no window, so read it separately.
         try:
             window = yield from self.window(read, explain=explain)
         except ContextStoreError as cause:
@@ -233,8 +238,9 @@ class ContextCalls:
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
     ) -> Steps[Response]:
-        """Send a body with the settings. Large ones follow only if the node asks for them. No
-        settings stand for the context's own, which matters only if a window `is_needed`."""
+        """Send a request with this object's settings. Large settings are sent as a hash first, and
+        in full only if the node asks for them. Empty settings select the context's own, and are
+        sent only if `is_needed`."""
         settings, name = dict(self.settings), _given({"settings_hash": self._hash})
         if not (settings or is_needed):
             return (yield from send(body=body))
@@ -309,7 +315,8 @@ class ContextCalls:
         media: str = "inline",
         other_context: str | None = None,
     ) -> Steps[Page]:
-        """A page of the history; by default the newest. A missing context has no messages."""
+        """Read a page of the history, by default the newest. A missing context gives an empty
+        page."""
         cursors = {"before_seq": before_seq, "after_seq": after_seq}
         path = "/messages" if _given(cursors) else "/tail"
         try:
@@ -380,7 +387,7 @@ class ContextCalls:
         return int(response.json()["version"])
 
     def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
-        """`options` are the fields of the request."""
+        """Change the active branch. `options` are the fields of the request body."""
         response = yield from self.send("PUT", "/branch", body=_given(options), key=new_key())
         return parse_info(response.json(), self._prefix)
 
@@ -398,7 +405,7 @@ class ContextCalls:
         return parse_response(PolicyPreview, response.json())
 
     def message(self, message: MessageName, media: str = "inline") -> Steps[JsonObject]:
-        """A message of any branch. Raises `NotFound`."""
+        """Read one message of any branch, by seq or id. Raises `NotFound`."""
         if isinstance(message, str):
             return dict((yield from self.get(_message_path(message), {"media": media})).json())
         page = yield from self.page(None, max(message, 1) - 1, 1, "parts", "all", media)
@@ -447,7 +454,7 @@ class ContextCalls:
         return Erased(body["seq"], body["version"], forks, is_complete, derived)
 
     def delete(self, purge: bool) -> Steps[None]:
-        """Delete the context. One that does not exist is deleted already."""
+        """Delete the context. It is not an error if the context does not exist."""
         try:
             yield from self.send("DELETE", query={"purge": "true" if purge else None})
         except NotFound:
@@ -475,7 +482,7 @@ class ContextCalls:
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Steps[Response]:
-        """Send a request to `path` below the context's own."""
+        """Send a request to `path`, which is relative to the context's URL."""
         given = _given(query or {})
         path = self.path + path + ("?" + urlencode(given) if given else "")
         return self.exchange.send(
@@ -489,14 +496,14 @@ def warn_once(text: str) -> None:
 
 
 def _message_path(message: int | str) -> str:
-    """The path of a message in its context, by seq or by id."""
+    """Return the path of a message in its context, by seq or by id."""
     if isinstance(message, str):
         return "/messages/by-id/" + quote(message, safe="").replace(".", "%2E")
     return f"/messages/{message}"
 
 
 def key_info(exchange: Exchange) -> Steps[KeyInfo]:
-    """The prefix, limits and usage of the client's API key."""
+    """Return the prefix, limits and usage of the client's API key."""
     body = (yield from exchange.send(Request("GET", "/v1/key"))).json()
     used = body["usage"]
     return parse_response(KeyInfo, {**used, **body, "used_bytes": used["storage_bytes"]})

@@ -1,7 +1,7 @@
-"""Saves the text that a model is streaming, and shows it to followers, both in the background.
+"""Saves an answer while the model streams it, and sends it to live readers, both in the background.
 
-The draft is saved as an open message about every two seconds. While somebody follows it, the text
-in between goes to the node as lines of one long request.
+The unfinished answer, called a draft, is saved about every two seconds. While it has live readers,
+the text between saves is sent to the node as lines of one long request.
 """
 
 import threading
@@ -18,7 +18,8 @@ from contextstore.core.responses import Window
 
 SAVE_INTERVAL_S = 2.0
 SAVED_CHARS_PER_S = 20_000
-"""A save costs as much as the whole draft is long, so a long draft is saved less often."""
+"""Limits the rate of saves. Each save sends the whole answer, so a long answer is saved less
+often."""
 PIECE_INTERVAL_S = 0.08
 PIECE_CHARS_MAX = 8192
 UPLOAD_IDLE_S = 5.0
@@ -26,7 +27,8 @@ UPLOAD_IDLE_S = 5.0
 
 
 class Draft:
-    """The text of one call of the model. `metadata` is saved with it."""
+    """An answer that the model is still streaming, saved periodically as one message with
+    `metadata`."""
 
     def __init__(
         self,
@@ -38,30 +40,32 @@ class Draft:
         self.id = f"answer-{new_key()}"
         self.text = ""
         self.window: Window | None = None
-        """The window that the text answers."""
+        """The window that the model is answering."""
         self.ending: Ending | None = None
-        """Set once the stored message is sealed."""
+        """How the answer ended. None while the stored message can still grow."""
         self._context, self._lease, self._metadata = context, lease, metadata
         self._clock = context.exchange.nodes.clock
         self.seq = 0
-        """Of the stored message; 0 until it is saved."""
+        """The seq of the stored message, or 0 before the first save."""
         self._saved_chars = self._shown_chars = 0
         self._save_at = self._show_at = 0.0
         self._error: ContextStoreError | None = None
         self._is_closed = self._is_saving = self._is_showing = False
         self._needs_check = False
-        """Whether the node has said that it knows no such draft."""
+        """Whether the stored message must be read again, because the node no longer lists it as in
+        progress."""
         self._saver, self._sender, self._saved = new_signal(), new_signal(), new_signal()
         self._stopping = threading.Lock()
-        """Makes the stored text of a stopped answer exactly that which `add` has accepted."""
+        """Keeps `add` from racing with a stop, so that a stopped answer stores exactly the text
+        that `add` accepted."""
 
     def begin(self) -> Steps[None]:
-        """Start the work in the background."""
+        """Start saving the answer in the background."""
         self._is_saving, self._lease.on_news = True, self._note_news
         yield Spawn(self._keep_saving())
 
     def add(self, text: str) -> None:
-        """Take more text. Raises `Stopped`, or the error of an earlier save."""
+        """Add text to the answer. Raises `Stopped`, or the error of an earlier save."""
         with self._stopping:
             if self._lease.is_stopped or self.ending == "stopped":
                 raise Stopped("The answer was stopped.")
@@ -74,26 +78,29 @@ class Draft:
             self._sender.set()
 
     def close(self) -> None:
-        """End the work in the background, without waiting for it."""
+        """Stop the background saves and live updates, without waiting for them."""
         self._is_closed = True
         self._saver.set()
         self._sender.set()
 
     def settle(self) -> Steps[None]:
-        """Close, and wait for a save in progress, which must not overtake the last revision."""
+        """Stop the background work and wait for a save in progress, so that it cannot arrive after
+        the final answer."""
         self.close()
         while self._is_saving:
             yield Wait(self._saved)
 
     def seal(self, ending: Ending) -> Steps[None]:
-        """Store the text as an interrupted answer. Raises `Conflict` if it is sealed already."""
+        """Store the text as an interrupted answer that can no longer grow. Raises `Conflict` if the
+        answer has already ended."""
         with self._stopping:
             text = self.text
         yield from self._save(text, {ENDING: ending})
         self.ending = ending
 
     def check(self) -> Steps[None]:
-        """Learn whether the node or another client has ended the draft, and how."""
+        """Read the stored message, and set `ending` if the node or another client has ended the
+        answer. Raises `Conflict` if it was erased."""
         stored = yield from self._context.message(self.seq or self.id, "reference")
         if stored.get("erased"):
             raise Conflict("This answer was erased. Use regenerate for another.")
@@ -122,7 +129,8 @@ class Draft:
             self.close()
 
     def _work(self) -> Steps[None]:
-        """Do what is due next, or wait for it."""
+        """Run one iteration of the background loop: react to a change of the lease, save new text,
+        or wait."""
         lease, wait_s = self._lease, self._save_at - self._clock()
         if self._needs_check:
             self._needs_check = False
@@ -192,7 +200,8 @@ class Draft:
         return is_new and self._lease.is_followed
 
     def _next_piece(self) -> Steps[bytes]:
-        """The next line of the request; empty to end it."""
+        """Wait for new text, and return it as the next line of the live upload. Returns empty bytes
+        to end the upload."""
         idle_at = self._clock() + UPLOAD_IDLE_S
         while not (self._is_closed or self._has_piece()) and self._clock() < idle_at:
             yield Wait(self._sender, idle_at - self._clock())
@@ -200,6 +209,8 @@ class Draft:
             yield Pause(pause_s)
         if self._is_closed or self._clock() >= idle_at:
             return b""
+        # Each piece starts at the last save and replaces the piece before it, so a lost piece does
+        # no harm.
         offset, text = self._saved_chars, self.text
         self._shown_chars, self._show_at = len(text), self._clock() + PIECE_INTERVAL_S
         piece = {

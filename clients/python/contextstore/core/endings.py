@@ -27,13 +27,13 @@ _REASON_PATHS = (
 
 
 def ending_for(reason: object) -> Ending:
-    """The ending that a provider's finish reason stands for. Gemini's is an enum."""
+    """Map a provider's finish reason, a string or an enum, to an `Ending`."""
     name = str(getattr(reason, "value", reason)).lower()
     return "length" if name in _CUT else "failed" if name in _FAILED else "completed"
 
 
 def reason_in(response: Any) -> object:
-    """The finish reason of a response or a message; None if it has none."""
+    """Return the finish reason of a response or a message; None if it has none."""
     return next(filter(None, (_at(response, path) for path in _REASON_PATHS)), None)
 
 
@@ -51,7 +51,8 @@ def is_final(message: Mapping[str, Any]) -> bool:
 
 
 def _at(value: Any, path: str) -> Any:
-    """What a path leads to in dictionaries, lists or an SDK's objects; None if it leads nowhere."""
+    """Look up a dotted path in dictionaries, lists or SDK objects. Returns None if it does not
+    exist."""
     for name in path.split("."):
         if isinstance(value, list):
             value = value[0] if value and name == "0" else None

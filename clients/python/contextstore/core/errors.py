@@ -8,9 +8,9 @@ from contextstore.core.responses import Appended
 
 
 class ContextStoreError(Exception):
-    """An error of a call. `code`, `status` and `details` are those of the response, if there was
-    one. `request_id` finds the request in the node's log. `server_message` is the node's own text,
-    which `message` replaces where this client has better advice."""
+    """The base class of the client's errors. `code`, `status` and `details` come from the response,
+    if there was one. `request_id` identifies the request in the node's log. `server_message` is the
+    node's own text, and `message` may have more specific advice."""
 
     def __init__(
         self,
@@ -57,7 +57,8 @@ class Conflict(ContextStoreError):
 
     @property
     def seq(self) -> int | None:
-        """The stored message, if its id was used again with other content."""
+        """The seq of the existing message, if the conflict is a message id reused with different
+        content."""
         return self.details.get("seq")
 
 
@@ -71,7 +72,7 @@ class Stopped(Conflict):
 
 
 class TurnTaken(Conflict):
-    """Another worker has continued this turn. Begin it again to get the answer."""
+    """Another worker has taken over this question. Call `turn` again to get its answer."""
 
 
 class Unavailable(ContextStoreError):
@@ -130,11 +131,13 @@ _ADVICE = {
     "append(…, create=True). An answer does not bring back a chat that was erased.",
     "context_tombstoned": "The context was deleted and takes no writes. restore() brings it back.",
 }
-"""Messages that name a call of this client, where the server names a request."""
+"""Error messages that replace the server's, by error code. They name this client's methods instead
+of HTTP requests."""
 
 
 def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
-    """The error in a response. A proxy's error page has no code and no details."""
+    """Convert an error response to an exception. A proxy's error page gives one without a code or
+    details."""
     try:
         problem = json.loads(body)
         code, message = str(problem["error"]), str(problem["message"])

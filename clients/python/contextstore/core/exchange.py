@@ -26,7 +26,8 @@ PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 2.0
 RETRY_AFTER_MAX_S = 60.0
 UNREACHABLE_S = 60.0
-"""Time for which a node that failed gets only requests that no other node serves."""
+"""How long a node is avoided after it failed to respond. It is still used if no other node is
+available."""
 PROBE_TIMEOUT_S = 2.0
 PROBES_FAILED_MAX = 2
 """Number of failed probes after which a client that has never reached a node stops probing."""
@@ -44,12 +45,12 @@ class Request:
     key: str | None = None
     content_type: str = "application/json"
     headers: Mapping[str, str] | None = None
-    """Further headers."""
+    """Headers to send in addition to the client's own."""
 
 
 @dataclass(frozen=True)
 class Send:
-    """Send a request. The outcome is a `Response` or `Lost`."""
+    """An instruction to send an HTTP request. Its outcome is a `Response` or `Lost`."""
 
     method: str
     url: str
@@ -59,22 +60,22 @@ class Send:
 
 @dataclass(frozen=True)
 class Probe:
-    """Send a GET without any credentials to a host that may be foreign, with `PROBE_TIMEOUT_S`. The
-    outcome is a `Response` without its body, or `Lost`."""
+    """An instruction to send a GET that checks which node is at a URL. It has no credentials,
+    because the host is not verified yet. Its outcome is a `Response` without a body, or `Lost`."""
 
     url: str
 
 
 @dataclass(frozen=True)
 class Spawn:
-    """Take these steps in the background. There is no outcome."""
+    """An instruction to run another call's generator in the background."""
 
     steps: "Steps[None]"
 
 
 @dataclass(frozen=True)
 class Pause:
-    """Wait. There is no outcome."""
+    """An instruction to sleep."""
 
     seconds: float
 
@@ -87,7 +88,8 @@ class Signal(Protocol):
 
 @dataclass(frozen=True)
 class Wait:
-    """Wait until a signal is set or the time is over, and clear it. There is no outcome."""
+    """An instruction to wait until `signal` is set or `seconds` have passed, and then to clear the
+    signal."""
 
     signal: Signal
     seconds: float | None = None
@@ -95,8 +97,8 @@ class Wait:
 
 @dataclass(frozen=True)
 class Upload:
-    """Send a POST whose body is written as it comes: each result of `next_chunk`, until an empty
-    one. The outcome is a `Response` or `Lost`."""
+    """An instruction to send a POST with a streamed body. `next_chunk` supplies the body until it
+    returns empty bytes. The outcome is a `Response` or `Lost`."""
 
     url: str
     headers: Mapping[str, str]
@@ -110,7 +112,7 @@ class Response:
     body: bytes
 
     def json(self) -> Any:
-        """The decoded body. Raises `ServerError` if another server has responded."""
+        """Decode the body. Raises `ServerError` if it is not JSON, which suggests a wrong URL."""
         try:
             return json.loads(self.body)
         except ValueError:
@@ -122,7 +124,7 @@ class Response:
 
 @dataclass(frozen=True)
 class Lost:
-    """There was no complete response, for this reason."""
+    """The outcome of a request that got no complete response."""
 
     reason: str
 
@@ -134,7 +136,7 @@ Steps: TypeAlias = Generator[
 
 @dataclass
 class Nodes:
-    """The URLs that a client was given, and which of them it asks next. Threads may share it."""
+    """The configured node URLs, and which of them to try next. Threads may share this object."""
 
     urls: Sequence[str]
     clock: Callable[[], float] = time.monotonic
@@ -167,14 +169,15 @@ class Nodes:
         return self._unreachable_until.get(self._current, 0.0) > self.clock()
 
     def leave(self, node: int, busy_s: float) -> None:
-        """Ask the next node after a failure of this one, which wants no request for `busy_s`."""
+        """Record that `node` has failed, and move on to the next URL. `busy_s` is the node's
+        `Retry-After`; 0 marks it as unreachable."""
         self._busy_until[node] = self.clock() + busy_s
         self._unreachable_until[node] = 0.0 if busy_s else self.clock() + UNREACHABLE_S
         if self._current == node:
             self._current = (node + 1) % len(self.urls)
 
     def pause_s(self, failures: int) -> float:
-        """The time to wait before the next attempt, after this number of failures."""
+        """Return the time to wait before the next attempt, after this number of failures."""
         # While there are nodes that were not asked yet, there is no reason to wait long.
         rounds = max(0, failures - len(self.urls))
         longest = min(PAUSE_MAX_S, PAUSE_FIRST_S * 2.0 ** min(rounds, 10))
@@ -196,7 +199,8 @@ class Exchange:
         self._map = ShardMap(nodes.urls, nodes.clock)
 
     def send(self, request: Request) -> Steps[Response]:
-        """A successful response. Raises a `ContextStoreError`."""
+        """Send a request, retrying temporary failures, and return the successful response. Raises a
+        `ContextStoreError`."""
         headers = {**self.headers, **request.headers} if request.headers else self.headers
         if request.body is not None:
             headers = {**headers, "Content-Type": request.content_type}
@@ -234,16 +238,18 @@ class Exchange:
                 raise
 
     def leader_url(self, path: str) -> str | None:
-        """The URL of the node that leads the context in `path`, if the map has it."""
+        """Return the URL of the node that leads the context in `path`, if the map has it."""
         leader = self._map.leader(_context_in_path(path))
         return leader.url if leader else None
 
     def _spare(self) -> Node | None:
-        """A node of the map, while the given URL does not respond."""
+        """Return a discovered node to use while the configured URL is unreachable, and otherwise
+        None."""
         return self._map.any_node() if self.nodes.is_unreachable else None
 
     def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
-        """Whether the given URL may succeed where a node of the map has not."""
+        """Return whether a request to a discovered node should be repeated at the configured
+        URL."""
         if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
             return True
         if outcome.status == 401:  # A proxy at the given URL may add the key.
@@ -253,7 +259,7 @@ class Exchange:
         return is_leader and outcome.status == 503 and _error(outcome).code != "overloaded"
 
     def _refresh(self) -> Steps[None]:
-        """Read the map, and probe the nodes that are not verified."""
+        """Fetch the cluster's shard map, and probe the nodes whose URLs are not verified."""
         spare = self._spare()
         url = spare.url if spare else self.nodes.urls[self.nodes.current]
         outcome = yield Send("GET", f"{url}/v1/shards", self.headers, None)
@@ -283,15 +289,16 @@ class RetryBudget:
         self._failures = 0
 
     def after_stream(self, node: int, outcome: Response | Lost) -> float:
-        """As `after`, for a stream that has failed. Raises the error of a response unless a retry
-        may help."""
+        """Return the seconds to wait before reopening a failed stream. Raises the error if it is
+        permanent, or if the time for retries is over."""
         if isinstance(outcome, Response) and not isinstance(error := _error(outcome), Unavailable):
             raise error
         return self.after(node, outcome)
 
     def after(self, node: int | None, outcome: Response | Lost) -> float:
-        """The seconds until the next attempt, after a failure of this given node, or with None a
-        response of another. Raises `Unavailable` if that would be too late."""
+        """Record a failure, and return the seconds to wait before the next attempt. `node` is the
+        index of the configured URL, or None for a discovered node. Raises `Unavailable` if the time
+        for retries is over."""
         now = self._nodes.clock()
         if self._until is None:
             self._until = now + self._retry_s
@@ -313,13 +320,14 @@ class RetryBudget:
             pause_s = max(pause_s, busy_s * (1 + self._nodes.jitter() / 2))
         if now + pause_s > self._until:
             raise error
+        # Warn only once, and not for a quick failover to another URL.
         if self._failures == len(self._nodes.urls):
             logger.warning("%s Retrying for %d s.", error.message, self._retry_s)
         return pause_s
 
 
 def _context_in_path(path: str) -> str:
-    """The id in `/v1/contexts/ID/…`; empty for other paths."""
+    """Extract the context id from `/v1/contexts/ID/…`. Returns "" for other paths."""
     return unquote(path.partition("?")[0].partition("/contexts/")[2].partition("/")[0])
 
 
@@ -332,7 +340,8 @@ def _error(response: Response) -> ContextStoreError:
 
 
 def _retry_after_s(header: str | None) -> float:
-    """The seconds of a `Retry-After` header. Dates are ignored, as nodes do not send them."""
+    """Return the seconds of a `Retry-After` header. Dates are ignored, as nodes do not send
+    them."""
     try:
         return min(RETRY_AFTER_MAX_S, max(0.0, float(header or 0)))
     except ValueError:

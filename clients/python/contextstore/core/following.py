@@ -11,7 +11,8 @@ from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Se
 from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
-"""Number of grown messages whose revisions a stream remembers. A node repeats at most 100."""
+"""The number of updated messages whose revisions a stream remembers, to drop duplicates. A node
+repeats at most 100."""
 
 
 class Follower:
@@ -35,7 +36,7 @@ class Follower:
         on_erased: Callable[[int], object] | None = None,
         on_hidden: Callable[[dict[str, Any]], object] | None = None,
     ) -> None:
-        """Begins behind the message with this seq; -1 is the newest one."""
+        """Start after the message `after_seq`. With -1, only new messages are delivered."""
         self.is_over = False
         """Whether the context was purged."""
         self.is_behind = False
@@ -48,9 +49,9 @@ class Follower:
         self._cursor = after_seq
         """The highest seq that the app has."""
         self._revisions: dict[int, int] = {}
-        """By seq, the revision that the app has of a message that may grow."""
+        """The last revision delivered to the app for each message that may still grow, by seq."""
         self._sealed_seq = 0
-        """Messages up to this one never grow again, unless `_revisions` has them."""
+        """Messages up to this seq are complete, unless they are in `_revisions`."""
         self._newest: dict[str, Any] = {}
         """The data of the last message, which the next delta changes."""
         self._on_delta = on_delta
@@ -59,14 +60,14 @@ class Follower:
         self._on_erased = on_erased
         self._on_hidden = on_hidden
         self._hiding: dict[str, Any] = {}
-        """What `on_hidden` got last."""
+        """The last value passed to `on_hidden`, kept so that only changes are reported."""
         self._is_formatted = format != "parts"
         self._format = format
         self._media = media
         self._lines = Lines()
 
     def request(self) -> Send:
-        """The request of the next connection."""
+        """Build the request that opens or resumes the stream."""
         self.is_behind = False
         self._lines = Lines()
         self._node = self._exchange.nodes.current
@@ -79,7 +80,8 @@ class Follower:
         return Send("GET", url, headers, None)
 
     def messages(self, chunk: bytes) -> Iterator[dict[str, Any]]:
-        """The new messages in these bytes."""
+        """Parse a chunk of the stream, yield its new or updated messages, and run the callbacks for
+        other events."""
         self._retries.renew()
         for event, text in self._lines.events(chunk):
             if event in ("message", "delta"):
@@ -126,6 +128,7 @@ class Follower:
         return True
 
     def _note_state(self, state: dict[str, Any]) -> None:
+        # Replace -1 by a real seq, so that a reconnection skips no messages.
         if self._cursor < 0:
             self._cursor = self._sealed_seq = head = state["head_seq"]
             for seq in state["open_seqs"]:
@@ -137,16 +140,16 @@ class Follower:
                 self._on_hidden(deepcopy(hiding))
 
     def pause_s(self, outcome: Response | Lost) -> float:
-        """The time until the next connection, after the end of one. Raises a `ContextStoreError` if
-        a further one would not help."""
+        """Return the seconds to wait before reconnecting. Raises a `ContextStoreError` if
+        reconnecting would not help."""
         if self.is_behind or self.is_over or self._is_direct:
             return 0.0
         if isinstance(outcome, Response) and outcome.status != 200:
             request_id = outcome.headers.get("X-Request-Id", "")
             error = parse_error(outcome.status, outcome.body, request_id)
             if error.code in ("context_not_found", "cursor_ahead"):
-                # The server waits for a new context. So this one was purged, and maybe another one
-                # has its id.
+                # The server waits for a context that is yet to be created. So these errors mean
+                # that the context was purged, and its id may have been reused.
                 self.is_over = True
                 return 0.0
             if not isinstance(error, Unavailable):
@@ -173,7 +176,7 @@ class Lines:
         self._fields: dict[str, str] = {}
 
     def events(self, chunk: bytes) -> Iterator[tuple[str, str]]:
-        """The name and data of each event that these bytes complete."""
+        """Yield the name and data of each event that this chunk completes."""
         self._rest += chunk
         if b"\n" not in chunk:  # A line with a file has thousands of chunks.
             return

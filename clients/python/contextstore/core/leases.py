@@ -1,7 +1,7 @@
-"""The lease by which a worker shows that it is still answering a turn.
+"""The lease with which a worker shows that it is still answering a question.
 
-It is renewed in the background. While the answer streams, each renewal waits at the node, and
-returns as soon as somebody begins to follow the answer or stops it.
+It is renewed in the background. While the answer streams, each renewal is a long poll, which
+returns as soon as a client starts to read the answer or stops it.
 """
 
 from collections.abc import Callable
@@ -15,17 +15,18 @@ from contextstore.core.errors import ContextStoreError, Deleted, NotFound
 from contextstore.core.exchange import Signal, Spawn, Steps, Wait, logger
 
 LEASE_S = 12.0
-"""Time without a renewal after which a node takes the worker for dead."""
+"""Time without a renewal after which the node assumes that the worker has died."""
 RENEW_S = LEASE_S / 2
 RETRY_S = 1.0
-"""Minimum time between two renewals that bring no news."""
+"""Minimum interval between two renewals if the lease's state has not changed."""
 
 _UNSUPPORTED = "route_not_found", "unprocessable"
-"""The errors of a node of 0.2, and of a cluster whose upgrade is not finalized."""
+"""The error codes that mean that leases are not supported: by a node of 0.2, or before an upgrade
+is finalized."""
 
 
 class Lease:
-    """One worker's lease on one turn.
+    """One worker's exclusive right to answer a question.
 
     The worker gives it up after `idle_s` without a `touch`, so that a hung app does not block the
     question for ever. `timeout_s` is that of the client's requests.
@@ -41,21 +42,24 @@ class Lease:
     ) -> None:
         self.id = id
         self.seq = 0
-        """The newest message of the turn."""
+        """The seq of the question, or of the newest message that answers it."""
         self.draft_seq = 0
-        """The worker's draft, as far as the node has told; 0 if there is none."""
+        """The seq of this worker's unfinished answer as the node last reported it, or 0 if there is
+        none."""
         self.is_followed = False
         self.is_stopped = False
         self.error: ContextStoreError | None = None
-        """Set if the context was deleted or purged."""
+        """The error that ended the lease, if the context was deleted or purged."""
         self.on_news: Callable[[], None] = lambda: None
-        """Called from the background when one of these fields has changed."""
+        """Called from the background when the lease's state changes, for example when the answer is
+        stopped."""
         self._context, self._path = context, f"/leases/{id}"
         self._clock = context.exchange.nodes.clock
         self._claim = Claim(context, id)
         self._new_signal = new_signal
         self._keeper: Signal | None = None
-        """Wakes the work that renews the lease. None while it is not held."""
+        """Wakes the renewal loop. None while the lease is not held."""
+        # A long poll must return well before the client's own timeout.
         self._idle_s, self._wait_s = idle_s, min(RENEW_S, 0.6 * timeout_s)
         self._touched_at = self._renewed_at = 0.0
         self._is_listening = False
@@ -67,7 +71,8 @@ class Lease:
 
     @property
     def may_be_lost(self) -> bool:
-        """Whether the node may have taken the worker for dead, as after a blocked event loop."""
+        """Whether the lease may have expired at the node, for example after the event loop was
+        blocked."""
         return not self.is_held or self._has_lapsed or self._clock() > self._renewed_at + LEASE_S
 
     def acquire(self) -> Steps[bool]:
@@ -92,13 +97,15 @@ class Lease:
         self._touched_at = self._clock()
 
     def listen(self, is_listening: bool) -> None:
-        """Say whether followers and stops must be learned at once, which takes a connection."""
+        """Turn long polling on or off. It reports live readers and stop requests at once, but
+        occupies a connection."""
         was_listening, self._is_listening = self._is_listening, is_listening
         if is_listening and not was_listening and (keeper := self._keeper):
             keeper.set()
 
     def release(self, ending: Ending | None = None) -> Steps[None]:
-        """Let another worker answer. The node stores `ending`, unless the answer has one."""
+        """Release the lease, so that another worker can answer. The node records `ending` unless
+        the answer has already ended."""
         if self.is_held:
             self.drop()
             with suppress(NotFound, Deleted):
@@ -106,13 +113,14 @@ class Lease:
                 yield from self._claim.release()
 
     def drop(self) -> None:
-        """Stop renewing, without a request."""
+        """Stop renewing the lease, without notifying the node."""
         keeper, self._keeper = self._keeper, None
         if keeper is not None:
             keeper.set()
 
     def _keep(self, keeper: Signal) -> Steps[None]:
         asked_at, has_news = self._clock(), True
+        # A lease that is acquired again gets a new signal, which ends the old loop.
         while self._keeper is keeper:
             is_waiting = self._is_listening and not self.is_stopped
             pause_s = (0.0 if has_news else RETRY_S) if is_waiting else RENEW_S
@@ -131,7 +139,8 @@ class Lease:
                     self.on_news()
 
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
-        """Returns whether the node had news."""
+        """Renew the lease, and let the node wait up to `wait_s` for a change. Returns whether the
+        lease's state has changed."""
         known = {"followed": self.is_followed, "draft_seq": self.draft_seq}
         asked_at = self._clock()
         self._has_lapsed = self.may_be_lost
@@ -144,6 +153,8 @@ class Lease:
         except ContextStoreError as error:
             logger.warning("The lease of a turn was not renewed: %s", error.message)
             return False
+        # Count from the request, because the node may have renewed the lease long before it
+        # responded.
         self._renewed_at = asked_at
         if told is None or self._keeper is not keeper or told == {**known, "status": "held"}:
             return False
@@ -154,7 +165,8 @@ class Lease:
         return True
 
     def _send(self, method: str, **options: Any) -> Steps[Any]:
-        """The response's JSON; None if it has none, or the cluster has no leases yet."""
+        """Send a lease request and return its JSON. Returns None if the response is empty, or if
+        the cluster does not support leases yet."""
         try:
             response = yield from self._context.send(method, self._path, **options)
         except ContextStoreError as error:

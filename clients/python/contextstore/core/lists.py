@@ -20,7 +20,7 @@ def list_page(
     limit: int,
     cursor: str | None,
 ) -> Steps[ContextList]:
-    """A page of contexts. The arguments are those of `Store.list_page`."""
+    """Return a page of contexts. The arguments are those of `Store.list_page`."""
     query = {
         "prefix": store_prefix + prefix or None,
         "status": status,
@@ -37,5 +37,5 @@ def list_page(
 
 
 def parse_info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
-    """A context of a response, with its id as the app knows it."""
+    """Parse a context from a response, and remove the store's prefix from its id."""
     return parse_response(ContextInfo, {**body, "id": body["id"].removeprefix(prefix)})

@@ -20,8 +20,8 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/]+/files/[0-9a-f]{64}")
 
 
 def extract_messages(given: Iterable[Any]) -> list[JsonObject]:
-    """The messages in these objects: messages and items of any SDK, dictionaries, lists of them,
-    and whole responses. Raises `TypeError` for anything else, and if there is no message."""
+    """Extract messages as JSON from SDK objects, dictionaries, lists of them, or whole responses.
+    Raises `TypeError` for anything else, or if there is no message."""
     found = _messages_in(given)
     if not found:
         raise TypeError("There is no message to append.")
@@ -50,8 +50,8 @@ def _messages_in(given: Iterable[Any]) -> list[JsonObject]:
 
 
 def _in_response(value: JsonObject) -> list[JsonObject]:
-    """The messages of a whole response, or the message itself. A choice of answers has one: the
-    first."""
+    """Extract the messages from a provider's response, using the first choice if there are several.
+    A plain message is returned unchanged."""
     if "choices" in value and "role" not in value:  # OpenAI Chat Completions
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
         message = {**_first(value, "choices", "message"), "role": "assistant"}
@@ -59,7 +59,7 @@ def _in_response(value: JsonObject) -> list[JsonObject]:
     if "candidates" in value and "role" not in value:  # Gemini
         model = value.get("model_version") or value.get("modelVersion")
         message = _first(value, "candidates", "content")
-        # Without a word, there are no parts.
+        # Gemini omits `parts` if the answer is empty.
         message = _signed({**message, "parts": message.get("parts") or [{"text": ""}]}, model)
         usage = value.get("usage_metadata") or value.get("usageMetadata")
         return [*_automatic_calls(value), with_usage(message, usage)]
@@ -84,9 +84,10 @@ def _first(response: JsonObject, choices: str, message: str) -> JsonObject:
 
 
 def _automatic_calls(response: JsonObject) -> list[JsonObject]:
-    """The calls that Gemini's SDK has run itself, each with its result. Its list of them begins
-    with the request."""
+    """Return the tool calls that Gemini's SDK has run automatically, each followed by its
+    result."""
     turns = [*map(json_value, response.get("automatic_function_calling_history") or ())]
+    # The SDK's list begins with the request's messages, so take only the pairs at its end.
     start = len(turns)
     while start >= 2 and any(p.get("function_response") for p in turns[start - 1]["parts"] or ()):
         start -= 2
@@ -94,13 +95,14 @@ def _automatic_calls(response: JsonObject) -> list[JsonObject]:
 
 
 def _signed(message: JsonObject, model: Any) -> JsonObject:
-    """The message with the model that wrote it: signatures are only valid for that one."""
+    """Add the model's name to a message's metadata, because reasoning signatures are valid only for
+    the model that made them."""
     return with_metadata(message, {"model": model}) if isinstance(model, str) else message
 
 
 def with_usage(message: JsonObject, usage: Any, model: Any = None) -> JsonObject:
-    """The message with the usage of its response, if that has any. Without a `model`, the server
-    takes that of the message's metadata, or of the context."""
+    """Attach a response's token usage to a message. Without `model`, the server uses the model in
+    the message's metadata, or the context's."""
     counts = json_value(usage)
     if not counts or not isinstance(counts, dict):
         return message
@@ -108,15 +110,15 @@ def with_usage(message: JsonObject, usage: Any, model: Any = None) -> JsonObject
 
 
 def with_metadata(message: JsonObject, metadata: Mapping[str, Any]) -> JsonObject:
-    """The message with more metadata. What it has already stays."""
+    """Return a copy of the message with added metadata. Existing fields take precedence."""
     if isinstance(data := message.get("data"), dict):  # LangChain
         return {**message, "data": with_metadata(data, metadata)}
     return {**message, "metadata": {**metadata, **(message.get("metadata") or {})}}
 
 
 def with_bytes(body: JsonObject, format: str) -> JsonObject:
-    """A response with the files in its messages as the format's SDK takes them: boto3 wants bytes
-    where JSON has base64."""
+    """Decode the base64 files in a response of the format `bedrock`, because boto3 expects bytes.
+    Other formats are returned unchanged."""
     if format != "bedrock":
         return body
     return {
@@ -142,7 +144,7 @@ def _decoded(value: Any, name: str = "") -> Any:
 
 
 def json_value(value: Any) -> Any:
-    """An SDK's object as JSON. Raises `TypeError` if it has no such form."""
+    """Convert an SDK's object to a JSON value. Raises `TypeError` if that is not possible."""
     if value is None or isinstance(value, str | int | float | bool | list | dict):
         return value
     if isinstance(value, bytes | bytearray):
@@ -166,7 +168,7 @@ def json_value(value: Any) -> Any:
 
 
 def encode(value: Any) -> bytes:
-    """The JSON of a request. SDK objects may be anywhere in it. Raises `TypeError` or
+    """Encode a request body as JSON, including any SDK objects in it. Raises `TypeError` or
     `ValueError`."""
     text = json.dumps(
         value, default=json_value, ensure_ascii=False, allow_nan=False, separators=(",", ":")
@@ -179,16 +181,18 @@ def encode(value: Any) -> bytes:
 
 
 def is_list(message: Mapping[str, Any]) -> bool:
-    """Whether a message of a window in the format `parts` is its list of identifiers or notes."""
+    """Return whether a window's message is the generated list of identifiers or notes from removed
+    messages. It must be in the format `parts`."""
     is_own = message["seq"] is None and "covers" not in message
     return is_own and not {"identifiers", "notes"}.isdisjoint(message["metadata"])
 
 
 def is_compressed(explained: Mapping[str, Any]) -> bool:
-    """Whether a range of an explanation has results that the window has compressed."""
+    """Return whether an entry of `Window.explanation` covers tool results that were compressed."""
     return "saved_tokens" in explained
 
 
 def is_recalled(message: Mapping[str, Any]) -> bool:
-    """Whether a message of a window in the format `parts` is a block of recalled messages."""
+    """Return whether a window's message is a generated block that quotes earlier messages. It must
+    be in the format `parts`."""
     return message["seq"] is None and "covers" not in message and "recalled" in message["metadata"]

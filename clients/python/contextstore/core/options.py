@@ -1,4 +1,4 @@
-"""What a client is told at its creation."""
+"""Resolves a client's options from its arguments and the environment."""
 
 import os
 from collections.abc import Sequence
@@ -20,14 +20,15 @@ Timeout: TypeAlias = tuple[float, float, float, float]
 
 @dataclass
 class Shared:
-    """What all contexts of a client share."""
+    """The connection state, timeouts and cache that all contexts of a client share."""
 
     exchange: Exchange
     timeout: Timeout
     stream_timeout: Timeout
     windows: WindowCache
     prefix: str
-    """What the client adds before each id that it sends, and removes from those that it returns."""
+    """The tenant's prefix. The client adds it to each id that it sends, and removes it from each id
+    that it returns."""
 
 
 def shared(
@@ -39,7 +40,7 @@ def shared(
     cache: int | WindowCache,
     discover: bool,
 ) -> Shared:
-    """Options that are None come from the environment."""
+    """Build a client's shared state. Options that are None are read from the environment."""
     given = url or os.environ.get("CONTEXTSTORE_URL") or URL
     urls = given.split(",") if isinstance(given, str) else given
     # Keys from files often end with a line break.
@@ -61,7 +62,8 @@ def shared(
 
 
 def timeout_for(timeout: Timeout, body: object) -> Timeout:
-    """The timeouts of a request: one more second for each MiB, as nodes store files slowly."""
+    """Extend the timeouts by one second for each MiB of the body, because nodes throttle
+    uploads."""
     if not isinstance(body, bytes) or not (more_s := len(body) >> 20):
         return timeout
     connect_s, read_s, write_s, pool_s = timeout

@@ -12,15 +12,15 @@ from contextstore.core.responses import parse_response
 
 @dataclass(frozen=True)
 class Receipt:
-    """What an erasure has erased, or would erase. After a retry it can lack what the failed attempt
-    erased; the audit trail has all."""
+    """The result of erasing a user, or of a dry run. After a retry it may omit what the failed
+    attempt erased, but the audit trail is complete."""
 
     dry_run: bool
     contexts: int
     messages: int
     ids: list[str]
     request_ids: list[str]
-    """They find its events in the audit trail."""
+    """The ids of the erasure's requests, for looking up its events in the audit trail."""
     kept_profiles: list[str]
     """The ids of profiles that stay, because contexts outside the prefix also use them. If one is
     the user's own, the erasure is not complete: erase the user by that profile's metadata."""
@@ -31,26 +31,28 @@ class AuditEvent:
     """An erasure or an administrative call."""
 
     at: str
-    """RFC 3339 in UTC."""
+    """The time of the event, in RFC 3339 and UTC."""
     action: str
-    """Such as `purgeContext`, `eraseMessage` or `putPolicy`."""
+    """The operation, such as `purgeContext`, `eraseMessage` or `putPolicy`."""
     cause: str
-    """`request`, `selector`, `retention` or `restore`."""
+    """What triggered the event: `request`, `selector` (the erasure of a user), `retention` or
+    `restore`."""
     outcome: str
     """`ok`, or the code of an error."""
     key_id: str | None = None
     key_name: str | None = None
     request_id: str | None = None
     subject: str | None = None
-    """The first half of the SHA-256 of a context's id, or of a selector."""
+    """The first half of the SHA-256 of the context's id, or of the filter that selected a user's
+    contexts."""
     target: str | None = None
     seq: int | None = None
     count: int | None = None
 
 
 def check_selector(prefix: str, metadata: Mapping[str, Any] | None) -> None:
-    """Raises `ValueError` if it would select more than one user. The server cannot tell, because
-    the store's own prefix is added."""
+    """Raise `ValueError` if the filter for a user's contexts is empty or has an invalid value. The
+    server cannot detect an empty filter, because the client adds the store's prefix."""
     if not prefix and not metadata:
         raise ValueError("Give a prefix or metadata; without either, all contexts would match.")
     for name, value in (metadata or {}).items():
@@ -65,7 +67,7 @@ def erasure(
     metadata: Mapping[str, Any] | None,
     dry_run: bool,
 ) -> Steps[Receipt]:
-    """All requests of an erasure."""
+    """Erase all matching contexts page by page, and combine the results into one receipt."""
     check_selector(prefix, metadata)
     body = {"prefix": store_prefix + prefix, "metadata": dict(metadata or {}), "dry_run": dry_run}
     parts: list[dict[str, Any]] = []
@@ -82,14 +84,15 @@ def erasure(
 def audit_page(
     exchange: Exchange, query: Mapping[str, str | None]
 ) -> Steps[tuple[list[AuditEvent], str | None]]:
-    """A page of events, and the cursor of the next one."""
+    """Fetch a page of audit events, and the cursor of the next page."""
     given = urlencode({name: value for name, value in query.items() if value})
     body = (yield from exchange.send(Request("GET", f"/v1/audit?{given}"))).json()
     return [parse_response(AuditEvent, one) for one in body["events"]], body["next_cursor"]
 
 
 class Export:
-    """Reads an export. After a failure it begins again, and skips the contexts that it had."""
+    """Reads an export stream. After a failure it restarts, and skips the contexts that it has
+    already delivered."""
 
     def __init__(self, exchange: Exchange, prefix: str, metadata: Mapping[str, Any] | None) -> None:
         query = {"prefix": prefix}
@@ -103,13 +106,13 @@ class Export:
         self._line = bytearray()
 
     def request(self) -> Send:
-        """The next attempt."""
+        """Build the request that starts or restarts the export."""
         self._node, self._line = self._exchange.nodes.current, bytearray()
         url = self._exchange.nodes.urls[self._node] + self._path
         return Send("GET", url, self._exchange.headers, None)
 
     def contexts(self, chunk: bytes) -> Iterator[dict[str, Any]]:
-        """The new contexts that end in this part of the body."""
+        """Yield each context that this chunk completes, unless it was already delivered."""
         *ends, rest = chunk.split(b"\n")
         for end in ends:
             context, self._line = json.loads(self._line + end), bytearray()
@@ -120,5 +123,6 @@ class Export:
         self._line += rest
 
     def pause_s(self, outcome: Response | Lost) -> float:
-        """The time until the next attempt. Raises the error if there is to be none."""
+        """Return the seconds to wait before a retry, or raise the error if there will be no
+        retry."""
         return self._retries.after_stream(self._node, outcome)

@@ -17,10 +17,10 @@ class ProfileEntry:
     id: int
     text: str
     inserted_at: str
-    """RFC 3339 in UTC."""
+    """When the entry was written, in RFC 3339 and UTC."""
     sources: list[tuple[str, int]]
-    """The id of each context in which it, or an entry that it has replaced, was written, and the
-    seq of the last message at that time."""
+    """Where this entry, and any entries that it replaced, were written: pairs of a context id and
+    that context's last seq at the time."""
 
 
 class ProfileCalls:

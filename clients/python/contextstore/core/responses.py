@@ -1,4 +1,4 @@
-"""What calls return."""
+"""The types that the client's methods return."""
 
 import dataclasses
 from collections.abc import Mapping
@@ -28,8 +28,9 @@ class Appended:
     first_seq: int = 0
     """The position of the first message of a batch."""
     recall: dict[str, Any] | None = None
-    """If recall was on for the question: the `seqs` that its block quotes and its `tokens`, or why
-    it was `skipped`. With an embedding model also `embeddings`, as in `SearchResults`."""
+    """The result of recalling earlier messages for this question, if recall was on: the quoted
+    `seqs` and their `tokens`, or why it was `skipped`. With an embedding model it also has
+    `embeddings`, as in `SearchResults`."""
 
     def __post_init__(self) -> None:
         if not self.first_seq:
@@ -57,7 +58,8 @@ class File:
 
     content: bytes = dataclasses.field(repr=False)
     media_type: str
-    """Safe to serve: `application/octet-stream` for anything that a browser could run."""
+    """A media type that is safe to serve. Anything that a browser could run is
+    `application/octet-stream`."""
     sha256: str
 
 
@@ -71,12 +73,12 @@ class ContextInfo:
     token_budget: int
     """Maximum size of the window in tokens."""
     policy: dict[str, Any]
-    """Its `strategy` and `config`, and `ref` if it has a name."""
+    """The policy's `strategy` and `config`, and `ref` if it is a named policy."""
     metadata: dict[str, Any]
     version: int
     """Counts the changes of the window."""
     last_seq: int
-    """The newest message; 0 if there is none."""
+    """The seq of the newest message, or 0 if there is none."""
     head_seq: int
     """The last message of the active branch."""
     used_tokens: int
@@ -84,25 +86,27 @@ class ContextInfo:
     created_at: str
     updated_at: str
     instructions: Any = None
-    """Its own, not those of its policy. A list of contexts has neither these nor `tools`."""
+    """The system prompt set on the context itself, not one from its policy. Lists of contexts omit
+    it and `tools`."""
     tools: Any = None
     usage: dict[str, dict[str, int]] = dataclasses.field(default_factory=dict)
-    """By model, what providers counted for its messages on all branches: `input_tokens`, which
-    includes `cache_read_tokens` and `cache_write_tokens`, and `output_tokens`, which includes
+    """The providers' token counts for the messages of all branches, by model. `input_tokens`
+    includes `cache_read_tokens` and `cache_write_tokens`, and `output_tokens` includes
     `reasoning_tokens`."""
     last_message_at: str | None = None
-    """None without messages. A rename or a compaction does not change it."""
+    """The time of the newest message, or None if there is none. A rename or a compaction does not
+    change it."""
     preview: str | None = None
     """The start of the first user message with text, for a chat without a title."""
     retention: str | None = None
-    """Its own, not that of its policy or the cluster."""
+    """The retention period set on the context itself, not one from its policy or the cluster."""
     expires_at: str | None = None
-    """When it is purged unless it gets a write."""
+    """The time at which the context will be purged, unless it is written to before then."""
     cleared_seq: int = 0
     """The last message that `clear` has hidden; 0 if there is none."""
     withheld_seq: int = 0
-    """The user's other chats get none of its messages up to here, because a fact was forgotten or
-    replaced."""
+    """Messages up to this seq are not quoted in the user's other chats, because a fact from them
+    was forgotten or replaced."""
 
 
 @dataclass(frozen=True)
@@ -116,16 +120,17 @@ class ContextList:
 
 @dataclass(frozen=True)
 class KeyInfo:
-    """What an API key may use, and what the contexts with its prefix hold."""
+    """The permissions, limits and storage usage of an API key."""
 
     name: str
     scopes: list[str]
     prefix: str
-    """The key can use only contexts whose ids begin with it; empty if it can use all."""
+    """The key can access only contexts whose ids begin with this prefix. An empty prefix allows
+    all."""
     requests_per_second: float | None
-    """Its rate limit, if it has one."""
+    """The key's rate limit, if it has one."""
     storage_bytes: int | None
-    """Its limit for `used_bytes`, if it has one."""
+    """The key's storage quota, if it has one. It limits `used_bytes`."""
     contexts: int
     messages: int
     used_bytes: int
@@ -150,19 +155,19 @@ class Page:
     head_seq: int = 0
     """The last message of the active branch."""
     siblings: dict[int, list[int]] = dataclasses.field(default_factory=dict)
-    """By seq, for the messages that have alternatives: the seqs of all of them, oldest first.
-    `{5: [3, 5, 9]}` means that message 5 is the second of three."""
+    """Maps the seq of each edited or regenerated message to the seqs of all its alternatives,
+    oldest first. `{5: [3, 5, 9]}` means that message 5 is the second of three."""
     erased: list[int] = dataclasses.field(default_factory=list)
-    """The seqs of the erased messages. In the format of an SDK, `messages` has nothing of them."""
+    """The seqs of the erased messages. In an SDK's format, `messages` omits them."""
     hidden: list[int] = dataclasses.field(default_factory=list)
     """The seqs of the messages that are hidden from the model, or cleared."""
 
 
 @dataclass(frozen=True)
 class PolicyPreview:
-    """A conversation under its present settings and under others. Both have `used_tokens` and
-    `leaves` (the messages that the last window does not have), `rewrites`, and `stable_share`: the
-    share of the tokens that a prompt cache has."""
+    """Compares a conversation under its current settings (`before`) and under new ones (`after`).
+    Both have `used_tokens`, `leaves` (the messages missing from the last window), `rewrites`
+    (compactions), and `stable_share` (the share of tokens that a prompt cache would hold)."""
 
     from_seq: int
     """The first message that was replayed."""
@@ -172,7 +177,8 @@ class PolicyPreview:
 
 
 def parse_page(body: Mapping[str, Any]) -> Page:
-    """A page from a response. Messages in the format `parts` have their seqs and metadata."""
+    """Parse a page of history. In the format `parts`, seqs and metadata are collected from the
+    messages themselves."""
     body = {**body, "siblings": {int(seq): each for seq, each in body["siblings"].items()}}
     if "seqs" in body:
         metadata = {int(seq): each for seq, each in body["metadata"].items()}
@@ -185,7 +191,8 @@ def parse_page(body: Mapping[str, Any]) -> Page:
 
 
 def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:
-    """The dataclass `kind` from a response. Fields that this release does not know are ignored."""
+    """Build the dataclass `kind` from a response. Fields that this release does not know are
+    ignored."""
     names = {field.name for field in dataclasses.fields(kind)}  # type: ignore[arg-type]
     return kind(**{name: value for name, value in body.items() if name in names})
 
@@ -266,19 +273,20 @@ class Window(Generic[Request_co]):
 
     @property
     def waiting_calls(self) -> list[dict[str, Any]]:
-        """The same calls, to run them: `id`, `name` and `input`. Append each result as
-        `{"role": "tool", "tool_call_id": id, "content": result}`."""
+        """The tool calls that have no result yet, each with `id`, `name` and `input`. Run them, and
+        append each result as `{"role": "tool", "tool_call_id": id, "content": result}`."""
         return list(self.body.get("waiting_calls", ()))
 
     @property
     def ends_with(self) -> str:
-        """Who speaks last. After `assistant` there is nothing to answer."""
+        """The role of the last message. If it is `assistant`, the model has nothing to answer."""
         return str(self.body.get("ends_with", ""))
 
     @property
     def explanation(self) -> list[dict[str, Any]]:
-        """What became of each message: ranges with `from_seq`, `to_seq` and `state`, and for most
-        the `version` of the rewrite and its `reason`. Needs `explain`."""
+        """What happened to each message, if the window was read with `explain`. Each range has
+        `from_seq`, `to_seq` and `state`, and most have the `version` and `reason` of the
+        compaction."""
         return list(self.body.get("explanation", ()))
 
     @property

@@ -11,7 +11,8 @@ from contextstore.core.exchange import Exchange, Request, Steps
 from contextstore.core.responses import parse_response
 
 TEXT_CHARS_MAX = 4_000
-"""A node reads only the beginning and the end of a longer text, and a URL has a limit."""
+"""Maximum length of a search text. A longer text loses its middle, which a node would ignore
+anyway, so that it fits in a URL."""
 
 
 @dataclass(frozen=True)
@@ -21,7 +22,8 @@ class SearchResult:
 
     context_id: str
     seq: int
-    """0 if the context's title matches. The role is then `title`."""
+    """The seq of the matching message. It is 0, with the role `title`, if the context's title
+    matches."""
     score: float
     """Higher is better. Scores of different searches cannot be compared."""
     role: str | None
@@ -30,7 +32,7 @@ class SearchResult:
     highlights: list[tuple[int, int]]
     """The matches: each is `snippet[start:end]`."""
     inserted_at: str | None
-    """RFC 3339 in UTC."""
+    """When the message was written, in RFC 3339 and UTC."""
 
 
 class SearchResults(list[SearchResult]):
@@ -44,14 +46,14 @@ class SearchResults(list[SearchResult]):
         """False if some messages were not searched: there are too many contexts, or the index is
         still being built."""
         self.embeddings = embeddings
-        """Whether meanings were compared too: `off`, `complete`, `partial` (not those of all
-        messages), or `unavailable` (the model failed or was late)."""
+        """The status of semantic search: `off`, `complete`, `partial` (it covered only some
+        messages), or `unavailable` (the embedding model failed or timed out)."""
 
 
 def in_context(
     exchange: Exchange, store_prefix: str, path: str, text: str, query: Mapping[str, Any]
 ) -> Steps[SearchResults]:
-    """The search in the context with this path. A missing context has no messages."""
+    """Search the context at the URL path `path`. A missing context gives no results."""
     try:
         return (yield from _search(exchange, store_prefix, path, text, query))
     except NotFound as error:
@@ -67,7 +69,7 @@ def in_contexts(
     query: Mapping[str, Any],
     metadata: Mapping[str, Any] | None,
 ) -> Steps[SearchResults]:
-    """The search in all contexts that `query` and `metadata` select."""
+    """Search all contexts that `query` and `metadata` select."""
     return _search(exchange, store_prefix, "/v1", text, {**query, **filters(metadata or {})})
 
 

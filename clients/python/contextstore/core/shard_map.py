@@ -13,13 +13,13 @@ from hashlib import blake2b
 
 NODE_ID = "X-Context-Node-Id"
 DETOURS_MAX = 8
-"""Number of requests that miss their leader before the map is read. Clients that live for only a
-few requests never read it."""
+"""The number of requests that must miss their shard's leader before the client fetches the shard
+map. Short-lived clients therefore never fetch it."""
 VERIFIED_S = 60.0
 """Time after a node's last response for which it gets requests without another probe."""
 REFRESH_S, RETRY_S, RETRY_MAX_S = 1.0, 10.0, 600.0
-"""Minimum time until the next refresh: after a complete one, after one with failures, and at most
-if no node was ever reached."""
+"""Minimum time until the shard map is refreshed again: after a success, after a partial failure,
+and the longest backoff if no node was ever reached."""
 
 _ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
 
@@ -31,7 +31,8 @@ class Node:
 
 
 class ShardMap:
-    """The response of `GET /v1/shards`, and the nodes that are verified. Threads may share it."""
+    """Caches the leader of each shard, and the URLs at which this client has reached the nodes.
+    Threads may share it."""
 
     def __init__(self, given_urls: Sequence[str], clock: Callable[[], float]) -> None:
         self.has_reached = False
@@ -39,11 +40,12 @@ class ShardMap:
         self._given_urls = given_urls
         self._clock = clock
         self._leaders: list[str] = []
-        """By shard: the id of its leader; empty if unknown."""
+        """The node id of each shard's leader, or "" if it is unknown."""
         self._advertised: dict[str, str] = {}
-        """By id: the URL that the node advertises."""
+        """The URL that each node advertises, by node id."""
         self._verified: dict[str, tuple[Node, float]] = {}
-        """By id: the node, and the time of its last response."""
+        """Each node that has confirmed its identity, with the time of its last response, by node
+        id."""
         self._detours = 0
         self._pause_s = REFRESH_S
         self._refresh_at = 0.0
@@ -51,13 +53,13 @@ class ShardMap:
     # --- requests -----------------------------------------------------------------------------
 
     def leader(self, context_id: str) -> Node | None:
-        """The leader of a context, if it is known and verified."""
+        """Return the leader of a context, if it is known and verified."""
         if not context_id or not (leaders := self._leaders):
             return None
         return self._node(leaders[shard_for(context_id, len(leaders))])
 
     def any_node(self) -> Node | None:
-        """One of the verified nodes."""
+        """Return a random node that has recently confirmed its identity, or None."""
         nodes = [node for id in self._advertised if (node := self._node(id))]
         return random.choice(nodes) if nodes else None
 
@@ -70,13 +72,15 @@ class ShardMap:
         return False
 
     def note(self, headers: Mapping[str, str], *, is_direct: bool) -> None:
-        """Count a request that has missed its leader. `headers` are empty without a response."""
+        """Count a request if it did not go directly to its shard's leader. `headers` are the
+        response's, or empty if there was none."""
         is_led = is_direct and headers.get("X-Context-Leader") == headers.get("X-Context-Node", "")
         if not is_led and (self._leaders or NODE_ID in headers):  # A single node has no id.
             self._detours += 1
 
     def suspend(self) -> None:
-        """Use only the given URLs for a long time."""
+        """Stop using discovered nodes for `RETRY_MAX_S` seconds, so that all requests go to the
+        configured URLs."""
         self._verified.clear()
         self._refresh_at = self._clock() + RETRY_MAX_S
 
@@ -87,7 +91,8 @@ class ShardMap:
     # --- a refresh ----------------------------------------------------------------------------
 
     def begin_refresh(self) -> bool:
-        """Whether a refresh is due. Then call `read`, probe the `candidates`, and `end_refresh`."""
+        """Start a refresh of the map if one is due. If this returns True, call `read`, probe the
+        `candidates`, and call `end_refresh`."""
         if self._detours < DETOURS_MAX or self._clock() < self._refresh_at:
             return False
         self._detours = 0
@@ -95,7 +100,7 @@ class ShardMap:
         return True
 
     def read(self, body: bytes) -> None:
-        """Take the map in a response."""
+        """Update the map from the response to `GET /v1/shards`."""
         found = json.loads(body)
         led = {shard: node["id"] for node in found["nodes"] for shard in node["shards"]}
         self._advertised = {node["id"]: node["url"] for node in found["nodes"]}
@@ -106,19 +111,22 @@ class ShardMap:
         return id in self._advertised
 
     def candidates(self) -> list[str]:
-        """The URLs at which nodes may be that are not verified. Several given URLs are probably
-        those of single nodes, and may work where the advertised ones do not."""
+        """Return the URLs to probe for nodes that are not verified yet."""
         needs_tls = any(url.lower().startswith("https:") for url in self._given_urls)
         missing = [url for id, url in self._advertised.items() if not self._node(id)]
         urls = [url for url in missing if _ORIGIN.fullmatch(url)]
+        # An app that chose HTTPS must never send its API key over plain HTTP.
         urls = [url for url in urls if url.startswith("https:") or not needs_tls]
+        # Several configured URLs probably belong to individual nodes, and may work where the
+        # advertised URLs do not.
         if missing and len(self._given_urls) > 1:
             used = {node.url for id in self._advertised if (node := self._node(id))}
             urls = [url for url in self._given_urls if url not in used] + urls
         return list(dict.fromkeys(urls))
 
     def verify(self, url: str, id: str) -> bool:
-        """Take the id with which a probe was answered. Returns whether the cluster has it."""
+        """Record that the node `id` responded to a probe at `url`. Returns whether that node
+        belongs to the cluster."""
         if self.has(id) and not self._node(id):
             self._verified[id] = (Node(id, url), self._clock())
             self.has_reached = True
@@ -133,5 +141,5 @@ class ShardMap:
 
 
 def shard_for(context_id: str, count: int) -> int:
-    """The shard of a context, as the nodes compute it."""
+    """Return the shard of a context, as the nodes compute it."""
     return int.from_bytes(blake2b(context_id.encode(), digest_size=8).digest(), "big") % count

@@ -32,10 +32,10 @@ class HttpClient(Protocol):
 
 
 class AsyncTransport(Protocol):
-    """What a client needs of an HTTP library."""
+    """The interface through which the async client uses an HTTP library."""
 
     error: type[Exception]
-    """What the methods and the chunks of a stream raise if there is no complete response."""
+    """The exception that requests and streams raise if there is no complete response."""
 
     async def send(self, step: Send, timeout: Timeout) -> Response: ...
     async def probe(self, step: Probe) -> Response: ...
@@ -44,12 +44,14 @@ class AsyncTransport(Protocol):
     def stream(
         self, step: Send, timeout: Timeout
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes] | Response]:
-        """The chunks of the body if the status is 200, and otherwise the whole response."""
+        """Open a streaming request. Gives the body's chunks if the status is 200, and otherwise the
+        whole response."""
         ...
 
 
 def async_transport(http: AsyncHttpClient | None) -> AsyncTransport:
-    """Raises `TypeError` for another kind of client, `ValueError` for `CONTEXTSTORE_CA_CERT`."""
+    """Wrap the app's async HTTP client, or create a default one. Raises `TypeError` for an
+    unsupported client, and `ValueError` for an invalid `CONTEXTSTORE_CA_CERT`."""
     # aiohttp is not a dependency. A program that has one of its sessions has imported it.
     if (aiohttp := sys.modules.get("aiohttp")) and isinstance(http, aiohttp.ClientSession):
         from contextstore.core.aiohttp_transport import AiohttpTransport
@@ -59,7 +61,8 @@ def async_transport(http: AsyncHttpClient | None) -> AsyncTransport:
 
 
 def transport(http: HttpClient | None) -> "HttpxTransport":
-    """As `async_transport`, for threads."""
+    """Wrap the app's synchronous HTTP client, or create a default one. Raises `TypeError` for an
+    unsupported client, and `ValueError` for an invalid `CONTEXTSTORE_CA_CERT`."""
     return HttpxTransport(Http() if http is None else http)
 
 
@@ -106,7 +109,7 @@ class AsyncHttpxTransport:
 
 
 class HttpxTransport:
-    """As `AsyncHttpxTransport`, for threads."""
+    """Sends requests with a synchronous client of httpx or httpx2."""
 
     def __init__(self, http: object) -> None:
         self.error = _transport_error(http, httpx2.Client)
@@ -146,8 +149,9 @@ class HttpxTransport:
 
 
 class AsyncHttp(httpx2.AsyncClient):
-    """httpx2 without a limit on connections, as each stream takes one. It has new ones in each
-    event loop: `asyncio.run` may be called several times."""
+    """The default async HTTP client. It has no connection limit, because each stream occupies a
+    connection. It opens new connections when the event loop changes, as with repeated
+    `asyncio.run`."""
 
     def __init__(self) -> None:
         super().__init__(limits=_LIMITS, verify=_trusted())
@@ -162,8 +166,9 @@ class AsyncHttp(httpx2.AsyncClient):
 
 
 class Http(httpx2.Client):
-    """As `AsyncHttp`. It also closes its connections when it is garbage-collected, and opens new
-    ones in a forked process. Two processes with one connection would get each other's responses."""
+    """The default synchronous HTTP client, without a connection limit. It closes its connections
+    when it is garbage-collected. A forked process opens new ones, because two processes on one
+    connection would get each other's responses."""
 
     def __init__(self) -> None:
         super().__init__(limits=_LIMITS, verify=_trusted())
@@ -175,14 +180,16 @@ class Http(httpx2.Client):
 
 
 def _trusted() -> ssl.SSLContext:
-    """The authorities in `CONTEXTSTORE_CA_CERT`; without it, those of the system."""
+    """Return a TLS context that trusts the CAs in `CONTEXTSTORE_CA_CERT`, or by default the
+    system's."""
     names = ("CONTEXTSTORE_CA_CERT", "SSL_CERT_FILE", "SSL_CERT_DIR")
     return _tls_context(*(os.environ.get(name, "").strip() for name in names))
 
 
 @lru_cache(maxsize=1)
 def _tls_context(authorities: str, *_read_by_httpx2: str) -> ssl.SSLContext:
-    """Shared by all clients, because reading the usual authorities takes about 50 ms."""
+    """Create a TLS context. It is cached, because loading the default CAs takes about 50 ms. The
+    extra arguments only serve as part of the cache key."""
     if not authorities:
         return httpx2.create_ssl_context()
     try:
@@ -206,8 +213,8 @@ if hasattr(os, "register_at_fork"):  # Windows has no forks.
 
 
 def _transport_error(http: object, kind: type) -> type[Exception]:
-    """The error that `http` raises when it gets no response. Raises `TypeError` unless it is of
-    this class of httpx2, or of the same class of httpx."""
+    """Return the `TransportError` class of the library that `http` belongs to. Raises `TypeError`
+    unless `http` is an instance of `kind`, or of its counterpart in httpx."""
     name = kind.__name__
     # httpx is not a dependency. A program that has one of its clients has imported it.
     for library in (httpx2, sys.modules.get("httpx")):
@@ -219,7 +226,8 @@ def _transport_error(http: object, kind: type) -> type[Exception]:
 
 
 def _without_headers(request: httpx2.Request) -> httpx2.Request:
-    """The app's own client may have credentials."""
+    """Remove all headers except `Host`, so that a probe cannot leak the credentials of the app's
+    HTTP client."""
     for name in set(request.headers) - {"host"}:
         del request.headers[name]
     return request

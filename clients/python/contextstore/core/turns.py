@@ -41,12 +41,13 @@ PAGE = 200
 MARK = "turn"
 """The field of a message's metadata with the id of the question that it answers."""
 DRAFT = "incomplete"
-"""The field of a draft's metadata. It stays if the answer is interrupted."""
+"""The metadata field that marks an answer as incomplete. It stays if the answer is interrupted."""
 TAKEN = "Another worker has continued this turn. Begin it again to get the answer."
 
 
 class TurnCalls:
-    """A question with the messages that answer it."""
+    """Implements one turn of a chat, a question and the messages that answer it, without doing
+    I/O."""
 
     def __init__(
         self,
@@ -60,10 +61,8 @@ class TurnCalls:
         new_signal: Callable[[], Signal],
         timeout_s: float,
     ) -> None:
-        """`question` is a message with an id, or with `regenerate` the name of a stored message.
-        `answer_s` is the longest time that a worker needs from one message to the next. `replaces`
-        is the question that this one edits. `regenerate` names a further answer. `recall` is as in
-        an append."""
+        """Validate the arguments of `Context.turn`, which describes them. No request is sent until
+        `begin`."""
         self._question: JsonObject | MessageName = question
         if regenerate is None or not isinstance(question, int | str):
             (self._question,) = extract_messages([question])
@@ -81,33 +80,36 @@ class TurnCalls:
         self._options = {"replaces": replaces, "recall": recall}
         self._regenerate = regenerate
         self._id = ""
-        """Of the turn; known once it has begun."""
+        """The turn's id, which `begin` derives from the question's id."""
         self._new_signal = new_signal
         self._new_lease = partial(
             Lease, context, new_signal=new_signal, idle_s=answer_s, timeout_s=timeout_s
         )
         self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
-        """The write in progress. If its caller is cancelled, it may have taken effect or not."""
+        """The write in progress. If its caller is cancelled, the write is repeated to learn its
+        outcome."""
         self._newest: dict[str, Any] = {}
         """The newest message of the turn, at first the question."""
         self._read_seq = 0
         """The last message of the context that was read."""
         self._erased: set[int] = set()
-        """The seqs of the tombstones that were read. They do not name their turn."""
+        """The seqs of the erased messages seen so far. They have no metadata that would link them
+        to a turn."""
         self._is_hidden = False
         """Whether the question was hidden or cleared when the turn began."""
         self._must_switch = regenerate is not None
-        """Whether the active branch may not be the one on which the turn goes on."""
+        """Whether the turn's branch must be made active before answering, because another branch
+        may be active."""
         self._draft: Draft | None = None
         """The text that this worker has written since its last append."""
         self._window: Window | None = None
-        """The window that `write` got before the first word."""
+        """The window that was passed to `write` before any text arrived."""
         self._finish_reason: object = None
         self._stored_draft: JsonObject | None = None
-        """A draft after the newest message of the turn, as it was last read."""
+        """An incomplete answer that the last poll found after the turn's newest message."""
         self._has_moved_on = False
-        """Whether a later question follows `_stored_draft` on its branch."""
+        """Whether the chat has continued with a later question after the incomplete answer."""
 
     @property
     def _name(self) -> str:
@@ -134,11 +136,13 @@ class TurnCalls:
         while self.answer is None and not self._lease.is_held:
             if not (yield from self._write(self._lease.acquire)):
                 yield Pause(POLL_INTERVAL_S)
+            # Poll even after acquiring the lease, because its last holder may have just finished.
             yield from self._poll()
         stored = self._stored_draft
         if self.answer is None and self._lease.is_stopped:  # A stop came while this worker waited.
             self.answer, self.ending = answer_in([stored] if stored else []) or "", "stopped"
         elif self.answer is None and stored and self._has_moved_on:
+            # A new answer would start a branch without the later messages, so keep the partial one.
             self.answer, self.ending = answer_in([stored]), stored["metadata"].get(ENDING)
         if self.answer is not None:
             yield from self._lease.release()
@@ -146,7 +150,7 @@ class TurnCalls:
             yield from self._context.switch_branch(head=self._newest["seq"])
 
     def write(self, text: str, window: Window | None, finish_reason: object) -> Steps[None]:
-        """Add text to the draft. It waits for no request."""
+        """Add text to the streaming answer, without waiting for the network."""
         lease = self._lease
         lease.touch()
         if lease.error is not None:
@@ -174,16 +178,17 @@ class TurnCalls:
     def step(
         self, messages: Sequence[Any], read: WindowRead, window: Window | None
     ) -> Steps[Window]:
-        """As `append`, and get the window."""
+        """Append the next messages of the turn, and return the new window."""
         return self._continue(messages, partial(self._context.step, read=read, window=window))
 
     def finish(self) -> Steps[None]:
-        """Append the draft as the answer, if there is one."""
+        """Store the streamed text, if there is any, as the final answer."""
         if (draft := self._draft) is not None:
             yield from self.append([{"role": "assistant", "content": draft.text}], draft.window)
 
     def leave(self, error: object = None) -> Steps[None]:
-        """Let another worker answer. `error` is what has interrupted this one, if anything has."""
+        """Give up the turn, so that another worker can answer. `error` is the exception that
+        interrupted this worker, if any."""
         try:
             if not isinstance(error, Unavailable):  # Otherwise this would only wait again.
                 yield from self._leave(self._ending_after(error))
@@ -225,8 +230,8 @@ class TurnCalls:
         self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
     def _extras(self, response: JsonObject) -> dict[str, Any]:
-        """The options with which an append also takes the lease and returns the stored messages.
-        They are headers, because a node of 0.2 would refuse an unknown field."""
+        """Return the options that make an append also acquire the lease and copy its result into
+        `response`. They use headers, because a node of 0.2 would reject an unknown field."""
         headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
         return {"headers": headers, "on_response": response.update}
 
@@ -251,6 +256,8 @@ class TurnCalls:
         self._lease.listen(False)
         if self._draft is not None:
             yield from self._draft.settle()
+        # All workers derive the same key for this position in the turn, so only one append
+        # succeeds.
         keyed = partial(send, key=f"{self._name}-{self._newest['seq']}", create=False)
         result = yield from self._write(lambda: self._append(messages, keyed, is_last))
         if self.answer is not None:
@@ -262,7 +269,8 @@ class TurnCalls:
         return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
-        """Take steps that are safe to repeat."""
+        """Run an idempotent write. If it is cancelled, remember it so that `leave` can repeat
+        it."""
         self._interrupted = steps
         try:
             result = yield from steps()
@@ -291,6 +299,8 @@ class TurnCalls:
         except Conflict as error:
             if error.code != "idempotency_conflict":
                 raise
+            # The draft was ended elsewhere and cannot be replaced. Unless it was stopped, store the
+            # answer as a new message.
             if draft and is_revision and draft.id in error.details.get("ids", ()):
                 yield from draft.check()
                 draft.ending = draft.ending or "abandoned"
@@ -309,8 +319,9 @@ class TurnCalls:
         return result
 
     def _take_back(self) -> Steps[None]:
-        """Go on after the node may have taken this worker for dead. What it has then marked as
-        abandoned stays on a branch of its own, so a finished answer is still stored whole."""
+        """Acquire the lease again after it may have expired. Text that the node has marked as
+        abandoned stays on its own branch, so that the finished answer can still be stored whole.
+        Raises `TurnTaken` if another worker has taken over."""
         newest, draft = self._newest["seq"], self._draft
         is_acquired = yield from self._lease.acquire()
         yield from self._poll()
@@ -339,8 +350,9 @@ class TurnCalls:
             self._lease.drop()
 
     def _poll(self, page: JsonObject | None = None) -> Steps[None]:
-        """Read the messages since the last poll, and a draft again, as it may have changed. `page`
-        saves the first request."""
+        """Read the messages since the last poll, and update the turn's state. `page` is the first
+        page, if the caller already has it."""
+        # A draft changes in place, so it must be read again.
         if self._stored_draft:
             self._read_seq = self._stored_draft["seq"] - 1
         self._stored_draft, self._has_moved_on = None, False
@@ -365,7 +377,7 @@ class TurnCalls:
         self._lease.seq = self._newest["seq"]
 
     def _note(self, message: JsonObject) -> None:
-        """Take in the next message of the context."""
+        """Update the turn's state with the next message of the context."""
         metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
         is_own = metadata.get(MARK) == self._id
         if is_own and not metadata.get(DRAFT):
@@ -382,12 +394,14 @@ class TurnCalls:
 
 
 def _is_empty_answer(message: JsonObject) -> bool:
-    """Whether a message only says that a turn was interrupted while it had no draft."""
+    """Return whether a message is the empty placeholder for an answer that was interrupted before
+    it had any text."""
     return ENDING in message["metadata"] and message["parts"] == [{"type": "text", "text": ""}]
 
 
 def _question_of(context: ContextCalls, name: MessageName) -> Steps[JsonObject]:
-    """A stored question, or the one that a message answers. Raises `NotFound`."""
+    """Return the message `name` if it is a question, or else the question that it answers. Raises
+    `NotFound`."""
     message = yield from context.message(name, "reference")
     if not _is_question(message) and isinstance(turn_id := message["metadata"].get(MARK), str):
         with suppress(NotFound):  # Other questions may stand between the two.
@@ -404,7 +418,8 @@ def _is_question(message: Mapping[str, Any]) -> bool:
 
 
 def _as_revision(messages: list[JsonObject], id: str) -> list[JsonObject]:
-    """The messages, of which the first takes the place of the open message `id`."""
+    """Give the first message the id of the streamed answer, so that appending the messages replaces
+    that answer."""
     first, *others = messages
     if isinstance(first.get("data"), dict):  # LangChain
         return [{**first, "data": {**first["data"], "id": id}}, *others]
@@ -415,7 +430,7 @@ def _as_revision(messages: list[JsonObject], id: str) -> list[JsonObject]:
 
 
 def answer_in(messages: Iterable[Mapping[str, Any]]) -> str | None:
-    """The text that the model wrote after its last tool call. None if it has more to say."""
+    """Return the text that the model wrote after its last tool call. None if it has more to say."""
     texts: list[str] | None = None
     is_paused = False  # Claude's `pause_turn` ends with a tool that Anthropic runs.
     for message in messages:

@@ -1,4 +1,5 @@
-"""The windows that a client has read, so that a node sends only what is new (`docs/api/`).
+"""Caches the windows that a client has read, so that a node needs to send only the changes
+(`docs/api/`).
 
     held = cache.get(key)
     body = cache.complete(key, held, patch)    # `patch` is the response to `base=held.base`
@@ -18,19 +19,20 @@ from weakref import WeakSet
 CACHE_BYTES = 64 * 2**20
 _CONTAINERS = (dict, list)
 _CONTAINER_BYTES = 350
-"""What Python needs for a dictionary or a list and its values, besides their text."""
+"""The estimated memory overhead of one dictionary or list and its values, without their text."""
 
 Key = tuple[Any, ...]
-"""The path of a context, and then the options of a read."""
+"""A cache key: the context's path, followed by the options of the read."""
 
 
 class Held(NamedTuple):
-    """A window as a node sent it. It never changes, so concurrent calls can patch it."""
+    """A cached window. It is immutable, so that concurrent calls can each apply a patch to it."""
 
     base: str
     members: Mapping[str, Any]
     text_bytes: Mapping[str, list[int]]
-    """The size of each element of a member. A member that is no list counts as one element."""
+    """The size of each element of each field of the window. A field that is not a list counts as
+    one element."""
     size_bytes: int
 
 
@@ -38,7 +40,8 @@ _NOTHING = Held("none", {}, {}, 0)
 
 
 class WindowCache:
-    """The newest window of each key, up to `bytes_max` in all. Threads may share it."""
+    """A cache of the latest window for each context and format, limited to `bytes_max`. Threads may
+    share it."""
 
     def __init__(self, bytes_max: int) -> None:
         if bytes_max < 0:
@@ -50,15 +53,17 @@ class WindowCache:
         _caches.add(self)
 
     def get(self, key: Key) -> Held | None:
-        """The window that a request names as its base; None if the cache is off."""
+        """Return the cached window, against which the node can send a patch. Returns an empty
+        window on a miss, and None if the cache is off."""
         return (self._windows.get(key) or _NOTHING) if self._bytes_max else None
 
     def complete(self, key: Key, held: Held | None, patch: dict[str, Any]) -> dict[str, Any]:
-        """The whole window from `held` and the response to its base. The caller owns it."""
+        """Apply the node's patch to the cached window `held`, cache the result, and return a copy
+        that the caller may change."""
         if held is None or "base" not in patch:
             return patch
         base, keep = patch.pop("base"), patch.pop("keep")
-        # Each patch has all segments, and a chat may have one for every other message.
+        # Segments are not cached, because every patch has them all and they can be numerous.
         window = {"segments": patch.pop("segments")} if "segments" in patch else {}
         members, text_bytes = patch, {name: _text_bytes(value) for name, value in patch.items()}
         for name, count in keep.items():
@@ -86,7 +91,8 @@ class WindowCache:
                 return
             self.size_bytes += held.size_bytes
             while self.size_bytes > self._bytes_max:
-                # Not the oldest: among contexts that take turns, that one is needed next.
+                # Evict at random. If contexts are used in rotation, the oldest is the next to be
+                # needed.
                 self._drop(random.choice(list(self._windows)))
             self._windows[key] = held
 
@@ -99,7 +105,8 @@ _caches: WeakSet[WindowCache] = WeakSet()
 
 
 def _reset_caches() -> None:
-    """At a fork, another thread may hold a cache's lock and be halfway through a change."""
+    """Reset all caches after a fork, because another thread may have held a lock and been halfway
+    through a change."""
     for cache in list(_caches):
         WindowCache.__init__(cache, cache._bytes_max)
 
@@ -109,8 +116,8 @@ if hasattr(os, "register_at_fork"):  # Windows has no forks.
 
 
 def _deep_copy(container: Any, copied: list[Any]) -> Any:
-    """A copy of a JSON object or array that shares its strings. Appends each dictionary and list in
-    it to `copied`."""
+    """Deep-copy a JSON object or array, sharing its strings. Each nested dictionary and list is
+    appended to `copied`, so that the caller can count them."""
     made = container.copy()
     for key, each in container.items() if type(container) is dict else enumerate(container):
         if type(each) in _CONTAINERS:
@@ -120,5 +127,6 @@ def _deep_copy(container: Any, copied: list[Any]) -> Any:
 
 
 def _text_bytes(member: Any) -> list[int]:
-    """`marshal` is the fastest way to measure a value."""
+    """Estimate the size of each element of a list, or of a single value. `marshal` is the fastest
+    way to measure it."""
     return list(map(len, map(marshal.dumps, member if isinstance(member, list) else [member])))

@@ -131,7 +131,7 @@ class ClusterOptions:
     )
     heartbeat_ticks: int = 2
     report_s: float = 0.5
-    """Interval between reports to the other nodes."""
+    """Interval between a node's status reports to the other nodes."""
 
     @property
     def is_on(self) -> bool:
@@ -236,14 +236,14 @@ class HttpLimits:
     """Time without an event after which a stream sends a heartbeat. Proxies close silent
     connections after 30 to 60 s."""
     compression_bytes_min: int = KIB
-    """Minimum size of a compressed response."""
+    """Responses below this size are not compressed."""
     restore_bytes_max: int = 32 * MIB
     """Maximum size of one request of a restore. It is larger than `batch_bytes_max` because the
     record of a context, with the summaries in its window, cannot be split."""
     stream_write_timeout_s: float = 30.0
     """Time after which a stream is closed if its client does not read."""
     ticket_ttl_s: float = 60.0
-    """Validity of a stream ticket."""
+    """How long a new stream ticket can be used to open a stream."""
 
     @cached_property
     def append_bytes_max(self) -> int:
@@ -265,22 +265,22 @@ class MaintenanceLimits:
     node_log_bytes_max: int = 64 * MIB
     """Size of the logs of all shards in memory above which the largest are truncated."""
     flush_bytes: int = 512 << 10
-    """Size of one shard's changes at which they are flushed without waiting for their turn. A flush
-    of this size holds the event loop for some milliseconds."""
+    """Size of a shard's pending changes at which they are flushed ahead of schedule. A flush of
+    this size blocks the event loop for a few milliseconds."""
     wal_bytes_max: int = 4 << 20
-    """WAL size of one state database at which it is checkpointed without waiting for its turn.
-    Small databases have a lower limit (`wal_limit`)."""
+    """WAL size at which a shard's database is checkpointed ahead of schedule. Small databases have
+    a lower limit (`wal_limit`)."""
     hot_bytes_max: int = 128 << 20
     """Maximum estimated memory of loaded contexts. A node derives it from `memory_limit`."""
     vacuum_delay_s: float = 60.0
     """Time from a purge to the removal of its bytes from the files."""
     interval_s: float = 0.1
-    """Time between two rounds."""
+    """Interval between two runs of the maintenance loop."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubOptions:
-    """The settings that begin with `scrub_`."""
+    """Settings of the periodic integrity check. Their names begin with `scrub_`."""
 
     interval_s: float = setting(
         86_400.0, group=STORAGE, unit="s", low=0, high=365 * 86_400,
@@ -296,7 +296,7 @@ class ScrubOptions:
 
 @dataclass(frozen=True, slots=True)
 class CompactorOptions:
-    """The options of the compactors that run outside the state machine."""
+    """Settings for compactions that call an external summary model or webhook."""
 
     compactor_keys_dir: Path | None = setting(
         None, group=COMPACTION, advanced=False,
@@ -308,13 +308,13 @@ class CompactorOptions:
         reason="maximum number of summaries and webhooks that a node runs at a time",
     )
     backoff_s: float = 5.0
-    """Pause after the first failure of a context. Each further one doubles it, and half of it is
-    random."""
+    """Delay before a context's failed compaction is retried. It doubles with each further failure,
+    and has random jitter."""
 
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingOptions:
-    """The settings that begin with `embeddings_`."""
+    """Settings of the embedding model for semantic search. Their names begin with `embeddings_`."""
 
     model: str | None = setting(
         None, group=EMBEDDINGS, low=1, high=1024, advanced=False,
@@ -339,7 +339,7 @@ class EmbeddingOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiverOptions:
-    """The settings that begin with `archive_`."""
+    """Settings of the Postgres archive. Their names begin with `archive_`."""
 
     postgres_file: Path | None = setting(
         None, group=ARCHIVE, advanced=False,
@@ -379,7 +379,7 @@ class ArchiverOptions:
         "set, nothing is removed",
     )
     batch_bytes: int = 8 * MIB
-    """See `BatchLimits.bytes`."""
+    """Size limit for the messages that are copied in one transaction. See `BatchLimits.bytes`."""
     shards_at_once: int = 4
     """Maximum number of shards that are copied in parallel."""
 
@@ -520,7 +520,7 @@ class Settings:
         "true`, or else `auto`",
     )
     window_items_max: int = 10_000
-    """Maximum number of items in a window. It keeps rewrites fast if messages are tiny."""
+    """Maximum number of items in a window. It keeps compaction fast if messages are tiny."""
     recall_timeout_ms: int = setting(
         1_000, group=CONTEXTS, unit="ms", low=1, high=60_000,
         reason="maximum time that an append waits for the search of its recall; then it succeeds "
@@ -580,10 +580,11 @@ class Settings:
     archive: ArchiverOptions = nested(ArchiverOptions, "archive_")
 
     counting_threads: int = 2
-    """Number of threads that count large texts. The limit keeps one client from using all cores."""
+    """Number of threads that count the tokens of large texts. The limit keeps one client from using
+    all cores."""
 
     def problems(self) -> list[tuple[str, str]]:
-        """The conflicts between settings, as pairs of a setting's name and a description."""
+        """Return the conflicts between settings, as pairs of a setting's name and a description."""
         found, limits = [], self.limits
         if limits.batch_bytes_max < limits.message_bytes_max:
             sentence = f"must be at least message_bytes_max ({limits.message_bytes_max})"
@@ -635,8 +636,8 @@ class Settings:
 
     @property
     def has_keys(self) -> bool:
-        """Whether API keys are configured. An empty key file counts, so that it never opens the
-        node."""
+        """Whether API keys are configured. An empty key file counts, so that removing the last key
+        never turns authentication off."""
         return bool(self.api_keys) or self.api_keys_file is not None
 
     @property
@@ -652,8 +653,8 @@ class Settings:
 
 
 def listen_host(host: str, port: int, *, dual_stack: bool) -> str:
-    """The host for `create_server`, where an empty one means a socket for each address family that
-    the machine has. With port 0, those sockets would get different ports."""
+    """Return the host to pass to `create_server`. An empty string listens on both IPv4 and IPv6. It
+    is not used with port 0, where the two sockets would get different ports."""
     return "" if dual_stack and port and host in ("0.0.0.0", "::") else host
 
 

@@ -123,7 +123,7 @@ def load_settings(
 
 
 def unknown_env(env: Mapping[str, str]) -> list[str]:
-    """The variables with the prefix CONTEXTSTORE_ that nothing reads, probably by a typo."""
+    """Return the variables with the prefix CONTEXTSTORE_ that nothing reads, probably by a typo."""
     known = {row.env for row in SPECS} | set(KNOWN_ENV)
     # For a Service named `contextstore`, Kubernetes also sets CONTEXTSTORE_SERVICE_… and
     # CONTEXTSTORE_PORT_4000_TCP…. These are not typos, nor are the options of a gateway.
@@ -136,7 +136,7 @@ def unknown_env(env: Mapping[str, str]) -> list[str]:
 
 
 def read_toml(config: Path, rows: Mapping[str, Spec], problems: list[str]) -> dict[str, object]:
-    """The values of the TOML file. Adds what is wrong with it to `problems`."""
+    """Read the settings in a TOML file, and append any errors to `problems`."""
     try:
         parsed = tomllib.loads(config.read_text(encoding="utf-8"))
     except OSError as error:
@@ -177,8 +177,8 @@ def in_range(row: Spec, value: object) -> bool:
 
 
 def parsed(row: Spec, raw: object) -> object:
-    """Convert `raw` without a check of its range. Raises `ValueError`; the message follows the
-    value in a sentence."""
+    """Convert `raw` to the setting's type, without checking its range. Raises `ValueError` with a
+    phrase such as "is not a number"."""
     if row.optional and raw in ("", "none"):
         return None
     if row.kind is bool:
@@ -197,7 +197,7 @@ def parsed(row: Spec, raw: object) -> object:
 
 
 def parsed_bool(raw: object) -> bool:
-    """As `parsed`, for true and false."""
+    """Parse a boolean such as `true`, `no` or `1`. Raises `ValueError`."""
     if isinstance(raw, bool):
         return raw
     word = raw.lower() if isinstance(raw, str) else None
@@ -209,7 +209,7 @@ def parsed_bool(raw: object) -> bool:
 
 
 def parsed_int(raw: object, *, suffixes: bool) -> int:
-    """As `parsed`, for integers. `suffixes`: whether units such as KiB are allowed."""
+    """Parse an integer, with a unit such as KiB if `suffixes` allows it. Raises `ValueError`."""
     if isinstance(raw, int) and not isinstance(raw, bool):
         return raw
     match = (
@@ -225,7 +225,7 @@ def parsed_int(raw: object, *, suffixes: bool) -> int:
 
 
 def parsed_float(raw: object) -> float:
-    """As `parsed`, for finite numbers."""
+    """Parse a finite number. Raises `ValueError`."""
     try:
         value = math.nan if isinstance(raw, bool) else float(cast(Any, raw))
     except (TypeError, ValueError):
@@ -236,7 +236,7 @@ def parsed_float(raw: object) -> float:
 
 
 def parsed_list(raw: object) -> tuple[str, ...]:
-    """As `parsed`, for a TOML list, or words separated by commas or spaces."""
+    """Parse a TOML list of strings, or words separated by commas or spaces. Raises `ValueError`."""
     words = re.split(r"[,\s]+", raw) if isinstance(raw, str) else raw
     if not isinstance(words, list | tuple) or not all(isinstance(word, str) for word in words):
         raise ValueError("is not a list of strings")
@@ -244,7 +244,7 @@ def parsed_list(raw: object) -> tuple[str, ...]:
 
 
 def range_text(row: Spec) -> str:
-    """The range as text: `1 to 65535`, `at least 1`, or the list of choices."""
+    """Describe a setting's valid values: `1 to 65535`, `at least 1`, or a list of choices."""
     if row.choices:
         return ", ".join(f"`{choice}`" for choice in row.choices)
     what = "length " if row.kind in (str, Path) and row.high is not None else ""
@@ -254,7 +254,7 @@ def range_text(row: Spec) -> str:
 
 
 def number_text(number: float, unit: str = "") -> str:
-    """A number with separators for thousands, or a number of bytes with its unit."""
+    """Format a number with thousands separators, or a byte size with its unit."""
     if unit == "bytes":
         for name, factor in (("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
             if number >= factor and number % factor == 0:
@@ -266,7 +266,7 @@ def number_text(number: float, unit: str = "") -> str:
 
 
 def value_text(row: Spec, value: object) -> str:
-    """A default as text, in the unit of the setting."""
+    """Format a setting's value for `--help` and the documentation."""
     if value is None or value == () or value == "":
         return "none"
     if isinstance(value, bool):
@@ -298,6 +298,7 @@ def setting_options(
             "--constant", "constants", multiple=True, hidden=True, help="Only for tests."
         )
         decorated: Callable[..., Any] = for_tests(collect)
+        # click lists the option that was added last first.
         for row in reversed(shown):
             default = (defaults or {}).get(row.name, row.default)
             names = f"{row.flag}/--no-{row.flag[2:]}" if row.kind is bool else row.flag
@@ -307,6 +308,8 @@ def setting_options(
             )
             extra: dict[str, Any] = {} if row.kind is bool else {"metavar": metavar(row)}
             is_hidden = row.advanced if listed is None else row.name not in listed
+            # The default is None, so that an omitted flag does not override the environment or the
+            # file.
             decorated = click.option(
                 names, row.name, default=None, help=text, hidden=is_hidden, **extra
             )(decorated)
@@ -322,7 +325,7 @@ def setting_options(
 
 
 def metavar(row: Spec) -> str:
-    """What stands for the value of an option in `--help`."""
+    """Return the placeholder for an option's value in `--help`, such as `SIZE`."""
     if row.choices:
         return f"[{'|'.join(row.choices)}]"
     if row.unit == "bytes":

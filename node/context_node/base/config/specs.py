@@ -19,13 +19,13 @@ ENV_PREFIX = "CONTEXTSTORE_"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Spec:
-    """One setting of a table."""
+    """The definition of one setting: its name, type, default, valid values and description."""
 
     name: str
     group: str
     """The heading in the documentation."""
     kind: type
-    """bool, int, float, str, Path or tuple (of strings)."""
+    """The setting's type: bool, int, float, str, Path or tuple (of strings)."""
     optional: bool
     """Whether the value can be None."""
     default: object
@@ -40,7 +40,7 @@ class Spec:
     pattern: str = ""
     """A regular expression that a string must match."""
     hint: str = ""
-    """Advice for a string that does not match."""
+    """Advice to add to the error if a value does not match `pattern`."""
     secret: bool = False
     """Whether the value is never printed and has no flag, because the process list shows flags."""
     advanced: bool = True
@@ -48,12 +48,12 @@ class Spec:
 
     @property
     def flag(self) -> str:
-        """Its option on the command line."""
+        """The setting's command-line flag."""
         return "--" + self.name.replace("_", "-")
 
     @property
     def env(self) -> str:
-        """Its environment variable."""
+        """The setting's environment variable."""
         return ENV_PREFIX + self.name.upper()
 
 
@@ -64,13 +64,13 @@ def setting(default: object, **row: Any) -> Any:
 
 
 def nested(table: type[T], prefix: str = "") -> T:
-    """Declare a field that holds a table. The names of its settings are those of its fields, with
-    `prefix` before them."""
+    """Declare a field that holds another settings class. `prefix` is prepended to the names of that
+    class's settings."""
     return dataclasses.field(default_factory=table, metadata={"table": table, "prefix": prefix})
 
 
 def specs(table: Any, prefix: str = "") -> Iterator[Spec]:
-    """The settings of a table and of the tables in it, in order of declaration."""
+    """Yield the settings of a settings class and its nested classes, in order of declaration."""
     for field in dataclasses.fields(table):
         if "table" in field.metadata:
             yield from specs(field.metadata["table"], field.metadata["prefix"])
@@ -88,7 +88,8 @@ def specs(table: Any, prefix: str = "") -> Iterator[Spec]:
 
 
 def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
-    """A table with `values`, which are given by the names of the settings."""
+    """Instantiate a settings class and its nested classes from `values`, which are keyed by setting
+    name."""
     given = {}
     for field in dataclasses.fields(typing.cast(Any, table)):
         if "table" in field.metadata:
@@ -99,7 +100,8 @@ def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
 
 
 def with_field(table: T, path: str, value: object) -> T:
-    """A table with another value of any field. `path` is such as `cluster.raft_tick_s`."""
+    """Return a copy of the settings with one field changed. `path` is dotted, such as
+    `cluster.raft_tick_s`."""
     name, _, rest = path.partition(".")
     new = with_field(getattr(table, name), rest, value) if rest else value
     return typing.cast(T, dataclasses.replace(typing.cast(Any, table), **{name: new}))

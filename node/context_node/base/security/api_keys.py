@@ -110,13 +110,14 @@ def create_key(
 
 
 def stored_key(key_id: str, name: str, scopes: Iterable[Scope], secret: str) -> StoredKey:
-    """A key that comes from elsewhere than the key file, so its time of creation is unknown."""
+    """Build the record of a key that does not come from the key file, and so has no creation
+    time."""
     return StoredKey(key_id, name, tuple(scopes), hashed(secret), "")
 
 
 def list_keys(path: Path) -> list[StoredKey]:
-    """All keys of the file in order of creation, including revoked ones. Empty if the file is
-    missing."""
+    """Return all keys of the file in order of creation, including revoked ones. Empty if the file
+    is missing."""
     return read_keys(path) if path.exists() else []
 
 
@@ -226,12 +227,13 @@ def timestamp(moment: datetime) -> str:
 
 
 HASH_OF_UNKNOWN = hashed("the hash that is compared for an unknown id")
-"""Compared for unknown ids, so that they take as long as known ones. No secret has this hash."""
+"""A dummy hash to compare with if a key id is unknown, so that timing does not reveal which ids
+exist. No secret has this hash."""
 
 
 class KeyRing(Reloadable):
-    """The active keys of a node, from a file, from the environment, and those that `derived`
-    returns. After these change, call `refresh`.
+    """Verifies API keys. They come from a file, from the environment (`given`), and from the
+    cluster secret (`derived`). Call `refresh` when the derived keys change.
 
     Belongs to the event loop's thread; `verify` does no I/O. Call `reload_if_changed` about every
     second and on SIGHUP, so that a revoked key stops working without a restart. Long-lived sessions
@@ -259,12 +261,12 @@ class KeyRing(Reloadable):
         super().__init__(path)
 
     def __len__(self) -> int:
-        """The number of active keys without the derived ones."""
+        """Count the active keys, except those derived from the cluster secret."""
         return len(self.identities())
 
     def verify(self, header: str | None) -> Identity | None:
-        """The identity for an `Authorization` header, `Bearer cs_ID_SECRET`, or None if the header
-        is missing or invalid. The case of the scheme does not matter."""
+        """Return the identity for an `Authorization` header, `Bearer cs_ID_SECRET`, or None if the
+        header is missing or invalid. The case of the scheme does not matter."""
         if header is None:
             return None
         # Only valid headers are cached, so an attacker cannot fill the cache. The timing of a hash
@@ -281,8 +283,8 @@ class KeyRing(Reloadable):
         return identity
 
     def verify_key(self, plain: str) -> Identity | None:
-        """The identity for a key, or None if it is unknown, wrong or revoked. Takes the same time
-        for all keys of the same length."""
+        """Return the identity for a key, or None if it is unknown, wrong or revoked. Takes the same
+        time for all keys of the same length."""
         match = KEY.fullmatch(plain)
         if match is None:
             return None
@@ -291,24 +293,28 @@ class KeyRing(Reloadable):
         return key.identity if right and key is not None and key.active else None
 
     def current(self, key_id: str) -> Identity | None:
-        """The current name and scopes of a key, or None if it is unknown or revoked. This does not
-        authenticate anyone."""
+        """Return the current name and scopes of a key, or None if it is unknown or revoked. This
+        does not authenticate anyone."""
         key = self._keys.get(key_id)
         return key.identity if key is not None and key.active else None
 
     def identities(self) -> list[Identity]:
-        """Those of the active keys without the derived ones."""
+        """Return the identities of the active keys, except those derived from the cluster
+        secret."""
         return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
     def label(self, key_id: str) -> str:
-        """What metrics call a key: its id, because tenants can read `/metrics`. The operator's keys
-        have their name in Kubernetes instead, so that a rotation continues the series. They keep it
-        after they have left the file, or a counter would fall."""
+        """Return the label of an API key in metrics. It is normally the id, not the name, because
+        tenants can read `/metrics`.
+
+        Keys from the operator use their Kubernetes name, so that a series survives a rotation. A
+        removed key keeps its label, or the counter would decrease.
+        """
         return self._labels.get(key_id, key_id)
 
     def tenant_of(self, context_id: str) -> str:
-        """The longest prefix of a key with which the id begins; empty if there is none. A revoked
-        key counts too: its tenant may get a new one."""
+        """Return the tenant that owns a context: the longest API key prefix that matches its id, or
+        "" if none does. Revoked keys count too, because their tenant may get a new key."""
         beginnings = (context_id[:length] for length in self._prefix_lengths)
         return next((one for one in beginnings if one in self._prefixes), "")
 
@@ -327,7 +333,8 @@ class KeyRing(Reloadable):
         self.refresh()
 
     def refresh(self) -> None:
-        """Use the present derived keys."""
+        """Rebuild the set of keys from all sources, clear the cache, and run the `on_change`
+        callbacks."""
         derived = {key.id: key for key in self._derived()}
         self._keys = {**derived, **self._filed, **self._given}
         self._prefixes = {key.prefix for key in self._keys.values()}

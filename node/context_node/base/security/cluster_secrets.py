@@ -53,19 +53,20 @@ class ClusterSecrets(Reloadable):
         return tuple(key[:4].hex() for key in self.keys(b"ctxp name"))
 
     def api_keys(self) -> list[StoredKey]:
-        """The API key that belongs to each secret, with all scopes: with a secret, a process could
-        join as a node and read everything anyway. `plain_api_keys` computes the same keys."""
+        """Derive an API key from each cluster secret. It has all scopes, because anyone with the
+        secret could join as a node and read everything anyway."""
         return [
             stored_key(key_id, "cluster secret", Scope, secret)
             for key_id, secret in self._derived()
         ]
 
     def plain_api_keys(self) -> list[str]:
-        """The API keys of `api_keys`, as clients send them."""
+        """Return the API keys derived from the cluster secrets in plain text, as clients send
+        them."""
         return [plain_key(key_id, secret) for key_id, secret in self._derived()]
 
     def _derived(self) -> list[tuple[str, str]]:
-        """Id and secret part of the API key of each secret."""
+        """Derive the id and the secret part of an API key from each cluster secret."""
         return [
             (f"cluster-{name}", base64.urlsafe_b64encode(key).rstrip(b"=").decode())
             for name, key in zip(self.names, self.keys(b"ctxp api key"), strict=True)

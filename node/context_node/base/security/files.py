@@ -1,4 +1,4 @@
-"""Files with keys or secrets, which are replaced while nodes read them."""
+"""Reloads and atomically replaces files with keys or secrets."""
 
 import asyncio
 import os
@@ -8,12 +8,12 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 
 LOOK_S = 1.0
-"""Interval between looks at a secret that is waited for."""
+"""Interval at which `WatchedSecret.wait` checks for a change."""
 
 
 class Reloadable(ABC):
-    """The holder of keys, secrets or certificates from files. Invalid files never replace valid
-    ones: a reload then raises the subclass's error, and changes nothing."""
+    """A base class for keys, secrets or certificates that are reloaded from files. If the new files
+    are invalid, a reload raises the subclass's error and keeps the old content."""
 
     def __init__(self, *paths: Path | None) -> None:
         """Read the files for the first time."""
@@ -48,12 +48,13 @@ class WatchedSecret:
         self._seen = self._fingerprints()
 
     def has_changed(self) -> bool:
-        """Whether it has changed since the last call, or else since the constructor."""
+        """Return whether the credentials have changed since the last call, or since this object was
+        created."""
         before, self._seen = self._seen, self._fingerprints()
         return before != self._seen
 
     async def wait(self, timeout_s: float) -> None:
-        """Sleep until it `has_changed`, at most `timeout_s`."""
+        """Sleep until the credentials change, for at most `timeout_s` seconds."""
         while timeout_s > 0 and not self.has_changed():
             await asyncio.sleep(min(timeout_s, LOOK_S))
             timeout_s -= LOOK_S
@@ -96,7 +97,8 @@ def replace_file(path: Path, content: bytes, like: os.stat_result | None = None)
 
 
 def fingerprint(path: Path) -> tuple[int, int, int] | None:
-    """A value that changes when the file is replaced or written; None if it is inaccessible."""
+    """Return a value that changes when the file is replaced or written; None if it is
+    inaccessible."""
     try:
         status = path.stat()
     except OSError:

@@ -12,7 +12,7 @@ import msgspec
 PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
 REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
 UNKNOWN_TIME = "1970-01-01T00:00:00Z"
-"""The time of creation of the keys that the operator writes."""
+"""The placeholder creation time that marks a key as written by the operator."""
 
 
 class Scope(StrEnum):
@@ -25,7 +25,8 @@ class Scope(StrEnum):
 
 @dataclass(frozen=True)
 class Identity:
-    """The sender of a request: the id of its key (safe to log), and what `StoredKey` allows."""
+    """An authenticated API key, with its permissions and limits. It has no secret, and its id is
+    safe to log."""
 
     key_id: str
     name: str
@@ -36,7 +37,7 @@ class Identity:
 
     @cached_property
     def is_restricted(self) -> bool:
-        """Whether it has a prefix or a limit."""
+        """Whether the key is confined to a tenant's prefix, or has a rate or storage limit."""
         return bool(self.prefix or self.requests_per_second or self.storage_bytes)
 
 
@@ -56,12 +57,13 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
     created: str
     revoked: str | None = None
     prefix: str = ""
-    """The key can use only the contexts whose ids begin with it. Empty: all."""
+    """The key can access only contexts whose ids begin with this prefix. An empty prefix allows
+    all."""
     requests_per_second: float | None = None
     """The key's rate limit. None: unlimited."""
     storage_bytes: int | None = None
-    """The size of all contexts with `prefix` from which the key can add no data. None:
-    unlimited."""
+    """The storage quota for all contexts under `prefix`. Once it is reached, the key cannot add
+    data. None means unlimited."""
 
     def __post_init__(self) -> None:
         if self.prefix and not PREFIX.fullmatch(self.prefix):
@@ -92,7 +94,7 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
 
 
 def plain_key(key_id: str, secret: str) -> str:
-    """A key as clients send it."""
+    """Format an API key as clients send it: `cs_ID_SECRET`."""
     return f"cs_{key_id}_{secret}"
 
 

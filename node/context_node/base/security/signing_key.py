@@ -13,7 +13,7 @@ KEY_BYTES = 32
 
 
 def signing_key(data_dir: Path) -> bytes:
-    """Read the key, or create it. Raises `OSError`."""
+    """Read the signing key from the data directory, or create it there. Raises `OSError`."""
     path = data_dir / NAME
     if path.exists() and len(key := path.read_bytes()) == KEY_BYTES:
         return key

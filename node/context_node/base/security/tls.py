@@ -23,19 +23,20 @@ from context_node.base.security.files import Reloadable
 
 UTC_TIME, EXPLICIT_VERSION = 0x17, 0xA0
 CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
-"""Without the text before the certificate, which some tools write."""
+"""Matches one PEM certificate, without the explanatory text that some tools write before it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Validity:
-    """Unix times in seconds."""
+    """The validity period of a certificate, as Unix times in seconds."""
 
     begins: float
     ends: float
 
 
 def shortest_validity(pem: str) -> Validity | None:
-    """The validity of the certificate in `pem` that ends first; None if there is none."""
+    """Return the validity period of the certificate in `pem` that expires first, or None if there
+    is no certificate."""
     found = [_validity(ssl.PEM_cert_to_DER_cert(block)) for block in CERTIFICATE.findall(pem)]
     return min(found, key=lambda one: one.ends, default=None)
 
@@ -62,10 +63,10 @@ class Credentials(Reloadable):
     """The current TLS contexts. Belongs to the event loop's thread; a reload takes about 1 ms."""
 
     to_peers: ssl.SSLContext | None
-    """The context for a connection to another node. Read it again for each connection."""
+    """The TLS context for connecting to other nodes. A reload replaces it, so read it again for
+    each connection."""
     validity: Validity | None
-    """The validity of the node's certificate and its intermediate certificates: of the one that
-    ends first."""
+    """The validity period of the first certificate in the node's chain to expire."""
 
     def __init__(self, files: TlsFiles) -> None:
         """Read the files. Raises `TlsError`, so that a node never starts without its configured
@@ -100,9 +101,10 @@ def _validity(der: bytes) -> Validity:
 
 
 def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """The tag and the content of each element."""
+    """Yield the tag and content of each element in DER-encoded data."""
     while der:
         tag, length, der = der[0], der[1], der[2:]
+        # In DER's long form, the low seven bits give the number of bytes that hold the length.
         if length & 0x80:
             size = length & 0x7F
             length, der = int.from_bytes(der[:size], "big"), der[size:]

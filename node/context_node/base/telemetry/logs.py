@@ -18,13 +18,13 @@ _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 
 
 def extra_fields(record: logging.LogRecord) -> dict[str, Any]:
-    """The `extra=` argument of the call that made this record."""
+    """Return the `extra=` argument of the call that made this record."""
     return {name: value for name, value in vars(record).items() if name not in _STANDARD}
 
 
 def log_unexpected(logger: logging.Logger, work: str, error: BaseException) -> None:
-    """Log a bug in some work, such as "the archiver", with its type and location only: its message
-    may quote a URI or a conversation."""
+    """Log an unexpected exception in `work`, such as "the archiver". Only its type and traceback
+    are logged, because its message may quote a URI or a conversation."""
     logger.error(
         "unexpected error in %s: %s\n%s",
         work,
@@ -55,6 +55,7 @@ class JsonFormatter(logging.Formatter):
         try:
             return msgspec.json.encode(line, enc_hook=str).decode()
         except UnicodeEncodeError:
+            # A field has a lone surrogate. Escape it rather than lose the event.
             return msgspec.json.encode(
                 {name: ascii(value) for name, value in line.items()}
             ).decode()

@@ -19,9 +19,10 @@ class TracingError(Exception):
 
 
 def create_tracer(node_name: str, version: str) -> "Tracer | None":
-    """A tracer that exports by OTLP in a thread, and flushes when the process exits.
+    """Create a tracer that exports by OTLP in a thread, and flushes when the process exits.
 
-    Returns None unless an OTLP endpoint or the exporter `otlp` is set. Raises `TracingError`."""
+    Returns None unless an OTLP endpoint or the exporter `otlp` is set. Raises `TracingError`.
+    """
     if not _is_configured():
         return None
     protocol = _otlp_variable("PROTOCOL") or PROTOCOL
@@ -64,6 +65,6 @@ def _is_configured() -> bool:
 
 
 def _otlp_variable(name: str) -> str | None:
-    """The exporter's variable for traces, or else that for all signals."""
+    """Read `OTEL_EXPORTER_OTLP_TRACES_{name}`, falling back to `OTEL_EXPORTER_OTLP_{name}`."""
     for_traces = os.environ.get(f"OTEL_EXPORTER_OTLP_TRACES_{name}")
     return for_traces or os.environ.get(f"OTEL_EXPORTER_OTLP_{name}")

@@ -28,10 +28,12 @@ routes = Routes("Answers", errors=WRITE_ERRORS)
 LEASE = CONTEXT + "/leases/{lease}"
 
 LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
-"""Size of the longest piece if JSON escapes each character as a surrogate pair."""
+"""Maximum size of one line of live text. It allows for the worst case, where JSON escapes every
+character as a surrogate pair."""
 
 PIECE_INTERVAL_S = 0.02
-"""Minimum time between two reads of pieces. It limits what one connection costs the node."""
+"""Minimum time between two reads from an upload of live text. It limits the CPU time that one
+connection can use."""
 
 Result = TypeVar("Result")
 _SMALL_BODY: dict[str, Any] = {"is_body_optional": True, "body_bytes_max": lambda _: 1024}
@@ -40,23 +42,26 @@ _PIECE = msgspec.json.Decoder(Piece)
 
 @routes.add("POST", LEASE, WRITE, PATH, **_SMALL_BODY)
 async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBody) -> LeaseView:
-    """Become the worker that answers a question.
+    """Acquire the lease that lets one worker answer a question.
 
-    Of the leases `TURN:WORKER` with the same turn, only one is held at a time. The others get the
-    status `lost`. The header `Context-Lease` of an append does the same without a request."""
+    A lease id has the form `TURN:WORKER`. Only one worker holds the lease for a turn, and the
+    others get the status `lost`. An append can also acquire a lease, with the header
+    `Context-Lease`.
+    """
     call.service.leases.check_level()
     return await call.service.leases.acquire_lease(context_id, lease, body.seq)
 
 
 @routes.add("PUT", LEASE, WRITE, PATH, is_waiting=True, is_frequent=True, **_SMALL_BODY)
 async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) -> LeaseView:
-    """Keep a lease, and learn of followers and stops.
+    """Renew a lease, and learn whether the answer has live readers or was stopped.
 
-    A lease expires 12 seconds after its last renewal or save. Its answer then ends as
-    `abandoned`."""
+    A lease expires 12 seconds after its last renewal or save. Its answer then ends as `abandoned`.
+    """
     leases = call.service.leases
     leases.check_level()
     if body.wait_s:
+        # The long poll must return well before the request times out.
         wait_s = min(body.wait_s, call.limits.request_timeout_s / 2)
         waiting = msgspec.structs.replace(body, wait_s=wait_s)
         with suppress(RateLimited, Overloaded):  # A lack of streams must not cost the lease.
@@ -66,9 +71,10 @@ async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) ->
 
 @routes.add("DELETE", LEASE, WRITE, PATH)
 async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQuery) -> None:
-    """Give up a lease, so that the question can be asked again at once.
+    """Release a lease, so that the question can be asked again at once.
 
-    A draft that is still open is sealed, by default as `abandoned`."""
+    An unfinished answer is closed, by default with the ending `abandoned`.
+    """
     call.service.leases.check_level()
     await call.service.leases.release_lease(context_id, lease, query.seq, query.ending)
 
@@ -84,9 +90,10 @@ async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQ
     is_waiting=True,
 )
 async def send_live_text(call: Call, context_id: str) -> None:
-    """Show the unsaved text of a draft to its followers.
+    """Send the unsaved text of an answer to its live readers.
 
-    Keep the request open, and write one line of JSON for each piece. Nothing is stored."""
+    Keep the request open, and write one line of JSON for each piece. Nothing is stored.
+    """
     check_content_type(call.request, (JSON_LINES, JSON))
     call.service.leases.check_level()
     await _as_stream(call, lambda: _show_pieces(call, context_id))
@@ -103,8 +110,8 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
 
 
 async def _as_stream(call: Call, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-    """Run work that mostly waits within the limits on streams. Raises `Unavailable` if the node
-    stops or the key is revoked meanwhile."""
+    """Run a long-lived request, and count it against the limits on open streams. Raises
+    `Unavailable` if the node stops or the API key is revoked before it ends."""
     with call.environment.streams.slot(call.identity, None, WRITE) as slot:
         slot.attach(task := asyncio.create_task(work()))
         try:
@@ -123,6 +130,7 @@ async def _show_pieces(call: Call, context_id: str) -> None:
         send_continue(call.request)
     rest, read_at_s = b"", 0.0
     while (chunk := await _read_chunk(call)) or rest:
+        # At the end of the body, a last line without a newline counts as complete.
         complete, _, rest = (rest + (chunk or b"\n")).rpartition(b"\n")
         # Each piece replaces the one before it, so only the last of a burst matters.
         line = complete.rstrip().rpartition(b"\n")[2]
@@ -141,7 +149,7 @@ async def _show_pieces(call: Call, context_id: str) -> None:
 
 
 async def _read_chunk(call: Call) -> bytes:
-    """The next bytes of the body; none at its end."""
+    """Read the next chunk of the request body. Returns empty bytes at its end."""
     try:
         async with asyncio.timeout(call.limits.request_timeout_s):
             chunk = await call.request.content.readany()

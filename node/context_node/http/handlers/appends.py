@@ -1,6 +1,7 @@
-"""Handlers that add to a history: whole messages, and deltas of the open message.
+"""Handlers that append messages to a context, or text to a message that is still streaming.
 
-Every request with messages is read as an `Upload`, which takes their files out:
+Every request with messages is read as an `Upload`, which replaces each file by a short placeholder,
+called a stub:
 
     upload = await read_upload(call, context_id)
     body = decode(upload.json)                       # It has stubs instead of files.
@@ -73,7 +74,8 @@ from context_windows.window.items import SYSTEM_ROLES
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 
 REFERENCED_FILES_MAX = 4
-"""The references of one request may stand for this many times `file_bytes_max`."""
+"""Maximum total size of the stored files that one request refers to, as a multiple of
+`file_bytes_max`."""
 
 PAGE_MAX = 200
 """Maximum number of messages in the `page` of an append's response."""
@@ -128,6 +130,7 @@ async def append_messages(
         if read is None:
             step = Stepped(await service.appends.append(context_id, operation))
         else:
+            # A slow window must leave time to report that the append has succeeded.
             timeout_s = limits.request_timeout_s / 2
             step = await service.appends.step(context_id, operation, read, timeout_s)
     response = _response(call, step.appended, operation.batch, is_repaired)
@@ -142,8 +145,10 @@ async def append_messages(
 async def _with_lease(
     call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
 ) -> AppendResponse:
-    """Acquire, keep or release a lease. An error must not hide that the append has succeeded."""
+    """Update the writer's lease after an append, and add its status to the response. The end of an
+    answer releases the lease; any other message acquires or renews it."""
     leases = call.service.leases
+    # An error here must not hide that the append has succeeded.
     with suppress(ApiError):
         leases.check_level()
         if ENDING in last.metadata and last.role == "assistant":
@@ -157,7 +162,8 @@ async def _with_lease(
 async def _with_page(
     call: Call, context_id: str, response: AppendResponse, appended: Appended
 ) -> AppendResponse:
-    """Save the client a read (RFC 7240, section 4.2). Without the page, it reads it itself."""
+    """Add the stored messages to an append's response, which saves the client a read (RFC 7240,
+    section 4.2). They are left out if they have files or cannot be read now."""
     with suppress(ApiError):
         call.service.leases.check_level()
         page = await call.service.reads.page_at_leader(
@@ -188,10 +194,11 @@ async def _with_window(
 
 @routes.add("POST", CONTEXT + "/deltas", WRITE, PATH)
 async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendResponse:
-    """Add text to the open message (deprecated).
+    """Add text to a message that is still streaming (deprecated).
 
     It has the effect and the cost of an append of the whole message. A retry is safe. After 409,
-    append the whole message. New apps save less often, and send live text in between."""
+    append the whole message. New apps save less often, and send live text in between.
+    """
     # Half a surrogate pair is refused, not repaired: the next delta may have the other half.
     delta = Delta(
         message_id=body.id,
@@ -259,14 +266,14 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
         last_seq=result.last_seq if is_batch else UNSET,
         forced=result.forced or UNSET,
         repaired=is_repaired or UNSET,
-        # Without `read`, it would tell which words the history has.
+        # Recall results reveal which words the history contains, so they need the scope `read`.
         recall=result.recall if result.recall is not None and call.may_read else UNSET,
     )
 
 
 async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":
-    """Read the body of an append, or of a replacement. Without a context, references stay as they
-    are. Raises an `ApiError`."""
+    """Read the body of a request with messages, and extract its files. References to stored files
+    are resolved only if `context_id` is given. Raises an `ApiError`."""
     limits = call.limits
     check_content_type(call.request, (JSON,))
     try:
@@ -281,23 +288,25 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
     upload = Upload(json, limits, is_replacement)
     if len(json) > min(MEDIA_CHARS_MIN, limits.batch_bytes_max):
         await upload.take_files()
+    # This cheap search saves most bodies from being decoded twice.
     if context_id is not None and b"/files" in upload.json and b"/v1" in upload.json:
         await upload.resolve_references(call.service, context_id)
     return upload
 
 
 class Upload:
-    """The body of a request, with a stub in place of each file.
+    """A request body in which each file is replaced by a short placeholder, called a stub.
 
     Base64 is decoded in slices, and joined, hashed and measured in a thread, so that other requests
-    do not wait. Base64 that a model would read as text is put back, and has the limits of text."""
+    do not wait. Base64 that a model would read as text is put back, and has the limits of text.
+    """
 
     __slots__ = ("_found", "_is_replacement", "_key", "_limits", "_text_bytes", "contents", "json")
 
     def __init__(self, json: bytes, limits: HttpLimits, is_replacement: bool) -> None:
         self.json = json
         self.contents: dict[bytes, bytes] = {}
-        """By digest, the files of the messages that were read."""
+        """The contents of the files in the messages parsed so far, by SHA-256 digest."""
         self._limits = limits
         self._is_replacement = is_replacement
         self._found: dict[bytes, bytes] = {}
@@ -307,11 +316,13 @@ class Upload:
     async def read_messages(
         self, bodies: Sequence[msgspec.Raw], format: str | None, field: str
     ) -> list[NewMessage]:
-        """As `new_messages`, for messages of `json`, in slices."""
+        """Parse and validate a batch of this body's messages, pausing regularly to let other
+        requests run."""
         return await in_slices(new_messages(bodies, format, field, self._limits, self.read_message))
 
     def read_message(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
-        """As `parsing.read_message`, for a message of `json`."""
+        """Parse and validate one of this body's messages, and add its files to `contents`. Base64
+        that a model would read as text is put back into the message."""
         limits = self._limits
         message = read_message(data, format, field, len(self.json), limits)
         if not self._found or not (stubs := self._stubs(json := bytes(data))):
@@ -319,7 +330,8 @@ class Upload:
         inline, text_files = read_as_text(
             {"seq": None, "role": message.role, "parts": message.parts}
         )
-        # Only their content gives an exact count, and a summary holds no files of its own.
+        # If they fit, text files stay inline so that their tokens are counted exactly. So do all
+        # files of a summary, which cannot own stored files.
         wanted = inline | ({stub.digest for stub in stubs} if self._is_replacement else text_files)
         if _size_with(json, stubs, wanted) <= limits.message_bytes_max:
             inline = wanted
@@ -332,7 +344,8 @@ class Upload:
         return msgspec.structs.replace(message, file_key=self._key) if files else message
 
     async def take_files(self) -> None:
-        """Replace the files in `json` by stubs. Raises `TooLarge`."""
+        """Extract the base64 files from `json`, and leave a placeholder for each. Raises
+        `TooLarge`."""
         data, end, limits = memoryview(self.json), 0, self._limits
         pieces: list[bytes | memoryview] = []
         for file in find_files(self.json, limits.batch_bytes_max):
@@ -348,7 +361,8 @@ class Upload:
             self.json = b"".join(pieces)
 
     async def resolve_references(self, service: Service, context_id: str) -> None:
-        """Replace the references in `json` by stubs. Raises an `ApiError`."""
+        """Load the stored files whose paths appear in `json`, and treat them as if they had been
+        uploaded. Raises an `ApiError`."""
         body, references = await in_thread(_references, self.json, self._limits.json_depth_max)
         if not references:
             return
@@ -377,13 +391,15 @@ class Upload:
         self.json = msgspec.json.encode(body)
 
     def with_contents(self, json: bytes) -> bytes:
-        """JSON with messages of this upload as a client gets it, although nothing was stored."""
+        """Replace the placeholders in `json` by this upload's files. This is for previews, which
+        return messages without storing them."""
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
     def _stub(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
         content = b"".join(pieces)
         digest = sha256(content).digest()
         self._found[digest] = content
+        # The key is random, so that a client cannot forge a stub in its text.
         self._key = self._key or secrets.token_hex(KEY_CHARS // 2)
         return Stub(
             beginning,
@@ -431,7 +447,7 @@ def _references(json: bytes, depth_max: int) -> tuple[Any, list[tuple[FileField,
 
 
 def _size_with(json: bytes, stubs: Iterable[Stub], digests: set[bytes]) -> int:
-    """The size of a message in which these files are inline."""
+    """Return the size that a message would have with the files in `digests` inlined as base64."""
     more = (stub.base64_chars - STUB_CHARS for stub in stubs if stub.digest in digests)
     return len(json) + sum(more)
 

@@ -24,7 +24,8 @@ BODY_BYTES_MAX = 64 * 1024
 RESTORE = "/v1/cluster/restore"
 BACKUP_CHARACTERS_MAX = 512
 ID_BYTES_MAX = 4096
-"""Only a bound: the cluster that made the backup has checked its ids."""
+"""A generous limit for restored ids. The cluster that made the backup has already validated
+them."""
 
 Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
 Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
@@ -65,15 +66,16 @@ async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
 
 @backup_routes.add("PUT", BACKUP, ADMIN)
 async def note_backup(call: Call, body: BackupBody) -> None:
-    """Record a complete backup.
+    """Record that a backup has finished.
 
-    `GET /v1/cluster` and the metrics show the one that began last."""
+    `GET /v1/cluster` and the metrics show the one that began last.
+    """
     await call.service.backups.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
 
 
 @restore_routes.add("GET", RESTORE, ADMIN, errors=())
 async def get_restore(call: Call) -> ClusterRestore:
-    """Show how far a backup is restored."""
+    """Show the progress of a restore."""
     return await call.service.backups.get_restore()
 
 

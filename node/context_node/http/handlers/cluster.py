@@ -141,17 +141,18 @@ async def compare_replicas(call: Call, shard: int) -> ShardComparison:
 
 @routes.add("POST", SHARD + "/clock", ADMIN)
 async def reset_clock(call: Call, shard: int, body: ClockBody) -> ClockResetResponse:
-    """Bring the timestamps of a shard back from the future.
+    """Reset a shard's timestamps that a wrong clock has set in the future.
 
     For the condition `future_timestamps`, after the clock is corrected. Repeat it until `contexts`
-    is 0. It also works on a standalone node."""
+    is 0. It also works on a standalone node.
+    """
     call.service.clock_resets.check_shard(shard)
     return ClockResetResponse(await call.service.clock_resets.reset_clock(shard, body.now_ms))
 
 
 @key_routes.add("GET", "/v1/key", READ, HANDLER)
 async def get_key(call: Call, query: KeyQuery) -> KeyResponse:
-    """Show the prefix, limits and usage of the key that asks."""
+    """Show the prefix, limits and usage of the request's API key."""
     if not query.usage:
         return _describe_key(call.environment, call.identity)
     return (await _describe_keys(call.environment, [call.identity]))[0]

@@ -157,6 +157,7 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
     fork_id = given or call.service.writes.new_id(prefix, f"{identity.key_id} {context_id}", key)
     operation, on_progress = Fork(body.seq, body.metadata, key), call.environment.renew_deadline
     view = await call.service.forks.fork_context(context_id, operation, fork_id, on_progress)
+    # A fork adds far more data than its request has, so the storage must be measured again.
     call.environment.storage_limits.expire(identity.prefix)
     call.report_created(fork_id)
     return shown_context(call, view)
@@ -184,7 +185,8 @@ async def switch_branch(
 
 
 async def _withheld(call: Call, view: ContextView, body: ContextBody) -> ContextView:
-    """The context after the body's `withheld_seq` was applied."""
+    """Apply the request's `withheld_seq`, which keeps messages from being quoted in the user's
+    other chats. Returns the updated context."""
     if not body.withheld_seq:
         return view
     await call.service.withholdings.withhold_turns({view.id: body.withheld_seq})
@@ -206,7 +208,8 @@ def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
 
 
 def call_settings(call: Call, body: CallBody) -> CallSettings | None:
-    """The settings that a request carries; None if it has none. Raises an `ApiError`."""
+    """Parse the settings sent with an append or a window read. Returns None if there are none.
+    Raises an `ApiError`."""
     if body.settings is None and body.settings_hash is None:
         return None
     given = None if body.settings is None else _settings(call, body.settings)
@@ -234,7 +237,8 @@ def _settings(call: Call, body: SettingsBody) -> PutContext:
 
 
 def valid_retention(given: str | None) -> str:
-    """The retention of a request; empty for null. Raises `InvalidRequest`."""
+    """Validate a retention period such as `30d`, and return its stored form. None becomes an empty
+    string. Raises `InvalidRequest`."""
     if given is not None and (
         len(given) > DURATION_CHARS_MAX or not re.fullmatch(RETENTION_PATTERN, given)
     ):
@@ -255,8 +259,8 @@ def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> Non
 
 
 def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
-    """The policy of a request. Raises `InvalidRequest` without exactly one of strategy and ref, and
-    `Forbidden` for the policy of another tenant."""
+    """Parse the `policy` field of a request. Raises `InvalidRequest` unless it has either a
+    strategy or a ref, and `Forbidden` if it names another tenant's policy."""
     strategy = body.strategy
     if strategy is None and body.ref is None and body.recall is not None:
         strategy = DEFAULT_NAME
@@ -275,7 +279,7 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
 
 
 def recall_settings(given: Recall | None) -> Recall | None:
-    """The settings of a request, with the defaults."""
+    """Fill in the default for `when` in a request's recall settings."""
     return given and msgspec.structs.replace(given, when=given.when or "auto")
 
 
@@ -292,28 +296,29 @@ def check_min_version(min_version: int | None, version: int) -> None:
 
 
 def checked_patch(call: Call, body: PatchBody, key: str | None) -> PatchMetadata:
-    """The merge patch in a request. Raises `TooLarge`."""
+    """Check the size of a metadata patch, and build its operation. Raises `TooLarge`."""
     # The state machine checks the size of the result. No useful patch exceeds twice the limit.
     check_metadata(body.metadata, "metadata", 2 * call.limits.metadata_bytes_max)
     return PatchMetadata(body.metadata, key)
 
 
 def shown_context(call: Call, view: ContextView) -> ContextView:
-    """The response body for a context, for the key of the call. Metadata is content, such as a
-    title, and an empty write would return it: without `read` it is empty. So are the preview,
-    instructions and tools."""
+    """Remove the metadata, preview, instructions and tools from a context if the API key lacks the
+    scope `read`. Otherwise a write-only key could read them with an empty write."""
     if call.may_read:
         return view
     return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)
 
 
 def instructions_json(value: Any, limits: HttpLimits) -> bytes:
-    """The JSON of valid instructions; no bytes for None. Raises `InvalidRequest`, `TooLarge`."""
+    """Validate a system prompt and encode it as JSON. None becomes empty bytes. Raises
+    `InvalidRequest` or `TooLarge`."""
     return _checked_preamble(value, "instructions", check_instructions, limits)
 
 
 def tools_json(value: Any, limits: HttpLimits) -> bytes:
-    """The same for tools."""
+    """Validate tool definitions and encode them as JSON. None becomes empty bytes. Raises
+    `InvalidRequest` or `TooLarge`."""
     return _checked_preamble(unwrapped(value), "tools", check_tools, limits)
 
 

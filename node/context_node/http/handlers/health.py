@@ -55,7 +55,8 @@ async def get_ready(call: Call) -> HealthResponse:
 @routes.add("GET", "/metrics", None, content_type="text/plain")
 async def get_metrics(call: Call) -> web.Response:
     """Metrics for Prometheus."""
-    # Never refused. A flow of their own keeps many scrapes from holding up other requests.
+    # Scrapes are never refused, but have their own queue so that they cannot hold up other
+    # requests.
     with await call.environment.admission.admit(("metrics", Lane.READS), is_new=False):
         text = generate_latest(call.environment.registry)
     return web.Response(body=text, headers={"Content-Type": METRICS_TYPE})
@@ -70,14 +71,14 @@ async def get_openapi(call: Call) -> web.Response:
 
 @routes.add("GET", "/docs", None, content_type="text/html")
 async def get_docs(call: Call) -> web.Response:
-    """This documentation as a page."""
+    """Show the API reference as a web page."""
     needs_key = call.environment.access.keyring is not None
     return await _page(REFERENCE, "style-src-attr 'unsafe-inline'", asks_for_key=needs_key)
 
 
 @routes.add("GET", "/runbook", None, content_type="text/html")
 async def get_runbook(call: Call) -> web.Response:
-    """What to do when something is wrong, as a page."""
+    """Show the troubleshooting runbook as a web page."""
     # Alerts link to it. The page is part of the node, so that it can be read when other services
     # are down. `tools/runbook_page.py` renders it from the documentation.
     return await _page(RUNBOOK)
@@ -101,7 +102,8 @@ async def _page(path: str, *directives: str, asks_for_key: bool = True) -> web.R
 
 @cache
 def _build_page(path: str, directives: tuple[str, ...], asks_for_key: bool) -> tuple[bytes, str]:
-    """A page and its `security_policy`. Only the API reference can be told not to ask for a key."""
+    """Return the HTML of a built-in page and its Content-Security-Policy. `asks_for_key` affects
+    only the API reference."""
     html = file(path)
     if not asks_for_key:
         html = html.replace(b"<rapi-doc", b'<rapi-doc allow-authentication="false"', 1)
@@ -109,13 +111,13 @@ def _build_page(path: str, directives: tuple[str, ...], asks_for_key: bool) -> t
 
 
 def file(path: str) -> bytes:
-    """One of the pages, as it was built."""
+    """Read a built-in HTML page from the package."""
     return (files("context_node") / path).read_bytes()
 
 
 def security_policy(html: bytes, *more: str) -> str:
-    """A Content-Security-Policy that allows the script and the style of the page and no others, and
-    the directives `more`. The page can only reach its own node."""
+    """Build a Content-Security-Policy that allows only the page's own inline scripts and styles,
+    and connections to its node. `more` adds directives."""
     inline = re.findall(rb"<(script|style)[^>]*>(.*?)</\1>", html, re.DOTALL)
     directives = (
         "default-src 'none'",

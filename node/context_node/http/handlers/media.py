@@ -1,11 +1,12 @@
-"""Sends the files of messages: as downloads, or in messages of a client's format, with their
-content (`media=inline`) or as references.
+"""Sends the files of messages to clients: as downloads, inline as base64, or as references.
 
-Every response with stored messages passes through here, because stubs and their keys must not reach
-a client (`file_stubs`). `keys` are those of the stored messages that a JSON was made of.
+A stored message has a placeholder, called a stub, for each file (see `file_stubs`). A random *file
+key* in the message tells real stubs from text that looks like one. Neither may reach a client, so
+every response with stored messages passes through here. `keys` always means the file keys of those
+messages.
 
-Users choose the contents and their media types. So no download may act as a page or a script of
-this origin: only types that browsers merely display keep their name.
+Users choose the contents and media types of files, so a download must never run as a page or script
+of this origin. Types that browsers could run are sent as `application/octet-stream`.
 """
 
 import asyncio
@@ -100,13 +101,15 @@ async def get_file(call: Call, context_id: str, digest: bytes) -> web.StreamResp
 
 
 def byte_range(header: str, size: int) -> tuple[int, int] | None:
-    """The bytes [start, stop) that a `Range` header asks for; empty if the file has none of them.
-    None if the header is ignored: it is invalid, or has several ranges (RFC 9110, section 14.2)."""
+    """Parse a `Range` header into [start, stop). The range is empty if it lies outside the file.
+    Returns None for a header to ignore, which is invalid or has several ranges (RFC 9110, section
+    14.2)."""
     match = _RANGE.match(header)
     if match is None or not any(match.groups()):
         return None
     first, last = match.groups()
     if not first:
+        # `bytes=-N` means the last N bytes.
         return max(0, size - int(last)), size
     if last and int(last) < int(first):
         return None
@@ -152,20 +155,21 @@ async def _send_file(
 
 
 def window_keys(preview: TrialResult) -> set[str]:
-    """The keys of the messages of a preview's window, which is in the format `parts`."""
+    """Return the keys that identify the file placeholders in the window of a policy preview."""
     if preview.window is UNSET or not may_have_files(preview.window):
         return set()
     return file_keys(map(bytes, _window(preview.window).messages))
 
 
 def with_window(preview: TrialResult) -> TrialResult:
-    """A preview that is ready to be encoded: the bytes of its window are marked as JSON."""
+    """Mark the window of a policy preview as encoded JSON, so that it is not encoded twice."""
     window = preview.window and pre_encoded(preview.window)
     return msgspec.structs.replace(preview, window=window)
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
-    """The keys for `{"seq", "metadata"}`: a framework may keep a file in a message's metadata."""
+    """Return the keys that identify file placeholders in a message's metadata, where frameworks may
+    keep files. `json` is `{"seq", "metadata"}`."""
     if SIGN.encode() not in json:
         return set()
     page = await service.reads.page(context_id, _numbered(json).seq, 1, False, None, True)
@@ -173,7 +177,8 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
 
 
 def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> Page:
-    """The page with as many of the first or the last messages as `PAGE_FILE_BYTES_MAX` allows."""
+    """Shorten a page until its inline files fit `PAGE_FILE_BYTES_MAX`. It keeps its first messages,
+    or its last ones if `is_from_end`."""
     messages = page.messages
     ordered = messages[::-1] if is_from_end else messages
     sizes = list(accumulate(inline_bytes(body, keys) for body in ordered))
@@ -194,7 +199,8 @@ def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> 
 async def media_response(
     call: Call, context_id: str, json: bytes, keys: Collection[str], media: str = "inline"
 ) -> web.Response:
-    """A response with this JSON."""
+    """Build a response from JSON with stored messages. Their files are inlined or referenced, as
+    `media` says."""
     if keys:
         json = await json_for_clients(json, keys, context_id, media)
         if inline_bytes(json, keys):
@@ -205,8 +211,8 @@ async def media_response(
 async def window_with_files(
     call: Call, context_id: str, pieces: Sequence[bytes], keys: Collection[str]
 ) -> web.Response:
-    """As `Call.respond_in_pieces`, for a window that may have stubs with these keys. A patch often
-    has none. Raises as `inline_response`."""
+    """Build a response from the encoded pieces of a window, with any files inlined. Raises an
+    `ApiError` if a file cannot be read."""
     if not (keys and any(inline_bytes(piece, keys) for piece in pieces)):
         return call.respond_in_pieces(pieces)
     return await inline_response(call, [(context_id, piece) for piece in pieces], keys)
@@ -215,7 +221,9 @@ async def window_with_files(
 async def inline_response(
     call: Call, pieces: Sequence[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
-    """A response with JSON that has stubs, but no keys. Raises as `Service.inline_files`."""
+    """Stream JSON while replacing its file placeholders by base64. `pieces` are pairs of a context
+    id and JSON whose file keys are already removed. Raises an `ApiError` if a file cannot be
+    read."""
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
 
@@ -228,7 +236,8 @@ async def exported(
     media: str,
     has_omitted: bool = False,
 ) -> AsyncIterator[bytes]:
-    """The chunks of `Service.export` as a client gets them. A piece may end within a line."""
+    """Yield a context's history as JSON Lines in `format`, with its files. A chunk may end within a
+    line."""
     # An export can last long, so its chunk and the files that it reads ahead count as its memory.
     await wait_to_hold(COPIES * EXPORT_BYTES)
     async for chunk in service.reads.export(context_id, has_all, has_omitted):
@@ -250,13 +259,13 @@ async def exported(
 
 
 def message_as(message: bytes, format: str) -> bytes:
-    """The JSON of one stored message in another format: `{"seq", "messages"}`, with
+    """Convert a stored message to an SDK's format. Returns the JSON `{"seq", "messages"}`, with
     `revision` if the message has grown."""
     return msgspec.json.encode(shown(msgspec.json.decode(message), format))
 
 
 def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
-    """The JSON of each message in another format. One message may become several."""
+    """Convert stored messages to an SDK's format, in which one message may become several."""
     stored = msgspec.json.decode(b"[%b]" % b",".join(messages))
     return [msgspec.json.encode(message) for message in write_history(stored, format)]
 
@@ -264,7 +273,8 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 async def json_for_clients(
     json: bytes, keys: Collection[str], context_id: str, media: str
 ) -> bytes:
-    """The JSON without these keys. It has stubs for the files that `media` asks to inline."""
+    """Remove the internal file keys from JSON with stored messages. File placeholders become paths
+    if `media` is "reference", and otherwise stay for the caller to inline."""
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:
         return await in_thread(for_clients, json, keys, references_to)

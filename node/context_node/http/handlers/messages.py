@@ -99,6 +99,7 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
         context_id, from_seq, query.limit, is_descending, query.local, branch, is_other
     )
     if is_other and page.messages:
+        # A secret may begin before this page, so masking needs the preceding text.
         first_seq = min(msgspec.json.decode(page.messages[at])["seq"] for at in (0, -1))
         earlier = await call.service.searches.find_text_before(other, first_seq)
         page = replace(page, messages=await in_thread(_as_shared, page.messages, earlier))
@@ -159,6 +160,7 @@ async def _erase(call: Call, context_id: str, seq: int) -> ErasedResponse:
     result = await erasures.erase_message(context_id, seq, call.actor())
     call.environment.renew_deadline()
     forks, is_complete = await erasures.find_forks(context_id, seq, call.identity.prefix)
+    # The ids of other contexts are not shown to a write-only key.
     if forks and not call.may_read:
         forks, is_complete = [], False
     return ErasedResponse(seq, result.version, forks, is_complete, result.derived or UNSET)
@@ -248,8 +250,8 @@ async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[
 
 
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
-    """Messages as the model of another context may read them: without secrets, and without what a
-    history tool has quoted. `before` is the text that they follow."""
+    """Prepare messages for the model of another chat, by masking secrets and removing the results
+    of history tools. `before` is the text that precedes the messages."""
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]
     _, *safe_texts = all_masked([before, *texts])
@@ -264,7 +266,8 @@ def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
 
 
 def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
-    """The messages that a read is about. Raises `InvalidRequest`."""
+    """Return the branch of the history that a query selects. Raises `InvalidRequest` if it has both
+    `through` and `branch`."""
     if query.through is not None and query.branch != "active":
         raise InvalidRequest("Give either through or branch, not both.", field="through")
     return query.through or query.branch
@@ -273,7 +276,8 @@ def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
 async def send_lines(
     call: Call, chunks: AsyncIterator[bytes], context_id: str = ""
 ) -> web.StreamResponse:
-    """Stream an export: of one context, or of several."""
+    """Stream an export to the client as JSON Lines. An error after the first chunk aborts the
+    connection."""
     # Read the first chunk before the response starts, so that an error can still set the status.
     chunk = await anext(chunks, None)
     response = web.StreamResponse(headers={"Content-Type": JSON_LINES})
@@ -306,7 +310,8 @@ async def send_lines(
 async def _page_response(
     call: Call, context_id: str, page: Page, query: PageQuery | TailQuery, is_from_end: bool
 ) -> web.Response:
-    """`is_from_end`: whether a page that is too large keeps its last messages."""
+    """Build the response for a page of history. If its files are too large, the page keeps its
+    first messages, or its last ones if `is_from_end`."""
     keys = file_keys(page.messages)
     if keys and query.media == "inline":
         page = with_fitting_files(page, keys, is_from_end)
@@ -315,7 +320,7 @@ async def _page_response(
 
 
 def encode_page(page: Page, format: str) -> bytes:
-    """The JSON of a page in a format, with stubs in place of its files."""
+    """Encode a page of history as JSON in `format`. Files remain placeholders."""
     # Messages are stored as JSON, so a page in the format `parts` only joins them.
     messages = b"[%b]" % b",".join(page.messages)
     siblings = {str(seq): seqs for seq, seqs in page.siblings.items()}

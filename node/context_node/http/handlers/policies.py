@@ -145,8 +145,8 @@ def _shown(call: Call, view: NamedPolicyView) -> NamedPolicyView:
 
 
 def _redacted(config: dict[str, Any]) -> dict[str, Any]:
-    """A config without the fields that may hold an endpoint's credentials: the path and query of
-    a URL, and the parameters of a model's request."""
+    """Redact the parts of a policy's config that may hold credentials: the path and query of a URL,
+    and the parameters of a model request."""
     shown = dict(config)
     for name in shown.keys() & {"url", "endpoint"}:
         parts = urlsplit(shown[name])

@@ -101,6 +101,7 @@ async def export_contexts(
     selector, details = _selector(call, query.prefix, filters), call.request[DETAILS]
 
     async def lines() -> AsyncIterator[bytes]:
+        # The audit event keeps this outcome if the stream breaks off.
         details.count, details.outcome = 0, "incomplete"
         async for one in call.service.selections.selected(selector):
             if query.ids_only:
@@ -136,7 +137,8 @@ async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
 
 
 def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
-    """Also notes it for the audit event. Raises `InvalidRequest` and `Forbidden`."""
+    """Validate the prefix and metadata that select a user's contexts, and add their hash to the
+    audit event. Raises `InvalidRequest` or `Forbidden`."""
     if not prefix and not metadata:
         raise InvalidRequest(
             "Give a prefix or metadata; without either, all contexts would be selected.",
@@ -175,13 +177,15 @@ def _page_start(cursor: str, check: str) -> PageStart:
 
 
 async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncIterator[bytes]:
-    """The line of one context, in chunks; nothing if it was purged since it was selected."""
+    """Yield the export line of one context in chunks. Yields nothing if the context was purged
+    after it was selected."""
     try:
         view = await call.service.reads.get_context(context_id)
         chunks = exported(call.service, context_id, True, "parts", "inline")
         chunk = await anext(chunks, None)
     except ContextNotFound:
         return
+    # A new context with the same id may belong to another user.
     if int(view.incarnation) != incarnation:
         return
     shown: dict[str, Any] = msgspec.to_builtins(view)

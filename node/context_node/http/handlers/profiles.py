@@ -28,11 +28,12 @@ async def get_profile(call: Call, query: ProfileQuery, filters: dict[str, str]) 
 async def remember(
     call: Call, query: ProfileQuery, filters: dict[str, str], body: EntryBody
 ) -> ProfileEntry:
-    """Add an entry to a user's profile, or replace some.
+    """Add an entry to a user's profile, or replace entries.
 
-    With a `context`, that context becomes a source of the entry. The entry also keeps the sources
-    of those that it replaces, and other contexts no longer get quotes of these. A retry is safe.
-    The key needs the scopes `read` and `write`."""
+    The `context`, if given, is recorded as a source of the entry. The entry also inherits the
+    sources of the entries that it replaces, and those sources are no longer quoted in other
+    contexts. A retry is safe. The key needs the scopes `read` and `write`.
+    """
     auth.require(call.identity, READ, "A change of a profile")
     if not (text := " ".join(body.text.split())):
         raise InvalidRequest("text is blank; give the fact to remember.", field="text")
@@ -46,8 +47,9 @@ async def remember(
 async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, str]) -> None:
     """Erase an entry of a user's profile.
 
-    It leaves all windows. Other contexts no longer get quotes of its sources, or of the `context`
-    that asks, up to the end of those turns."""
+    The entry is removed from all windows. The chats in which it was written, and the given
+    `context`, are no longer quoted in other contexts, up to the end of the turns concerned.
+    """
     scope, asking = await _scope(call, query, filters)
     await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())
 

@@ -49,12 +49,15 @@ CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
 """Size from which a frame is written in several pieces."""
 COPIES = 3
-"""Number of forms in which a message is in memory: as stored, in its format, and split at files."""
+"""The number of copies of a message in memory while it is sent: as stored, converted to the
+client's format, and split at its files."""
 
 Send = Callable[[bytes, bool], Awaitable[None]]
-"""Writes a piece of a frame, and whether it is the last. Waits while the socket is full."""
+"""A function that writes one piece of a stream event, and waits while the socket is full. The flag
+marks the last piece."""
 Envelope = Callable[[Frame | None], tuple[bytes, bytes]]
-"""What stands before and after the data of a frame, or of a heartbeat for None."""
+"""A function that returns the bytes to write before and after an event's data. None stands for a
+heartbeat."""
 
 
 @routes.add(
@@ -109,11 +112,12 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
 
 
 class _Source:
-    """The subscription of one stream, within the limits of its ticket, if it has one. Its
-    messages are in the format of the stream, with their files.
+    """Supplies the events of one stream in the client's format, with their files. It also ends the
+    stream when its ticket runs out.
 
-    It waits for a context that does not exist yet: a page may open the stream of a new chat before
-    the first message."""
+    It waits for a context that does not exist yet, because a web page may open the stream of a new
+    chat before the first message.
+    """
 
     def __init__(
         self, call: Call, context_id: str, query: StreamQuery, memory: StreamMemory
@@ -157,8 +161,8 @@ class _Source:
         return frame
 
     async def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
-        """The data of a frame as the client gets it, in pieces. Raises an `ApiError` if a file
-        cannot be read."""
+        """Yield an event's data in pieces, in the client's format and with its files. Raises an
+        `ApiError` if a file cannot be read."""
         data, keys = frame.data, set[str]()
         if frame.event == "metadata":
             keys = await metadata_keys(self._service, self._context_id, data)
@@ -197,8 +201,8 @@ class _Source:
         return frame
 
     async def _check_incarnation(self) -> None:
-        """Bind the ticket to the present context. Raises `ContextNotFound` if there is none, or if
-        the ticket is bound to another."""
+        """Bind the stream's ticket to the current context, so that it cannot read a later context
+        with the same id. Raises `ContextNotFound` if the context is missing or was replaced."""
         if self._ticket is None:
             return
         present = await _incarnation(self._service, self._context_id)
@@ -212,8 +216,8 @@ async def _incarnation(service: Service, context_id: str) -> int:
 
 
 def _cursor(request: web.Request, query: StreamQuery) -> int:
-    """The last seq that the client has seen. `Last-Event-ID` overrides the parameter, because a
-    browser that reconnects sends it with the old URL."""
+    """Return the last seq that the client has seen. `Last-Event-ID` overrides the parameter,
+    because a browser that reconnects sends it with the old URL."""
     last = seq_in(request.headers.get("Last-Event-ID", ""))
     if not last:
         return query.cursor
@@ -246,6 +250,7 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.S
 
     async def pump() -> None:
         reason = await _pump(call, slot, source, send, websocket_envelope)
+        # The reason in a close frame may have at most 123 bytes (RFC 6455, section 5.5).
         await socket.close(code=slot.close_code, message=reason.encode()[:120])
 
     async with asyncio.TaskGroup() as tasks:
@@ -261,6 +266,7 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.S
 async def _follow_by_events(
     call: Call, slot: Slot, source: _Source, ids: EventIds
 ) -> web.StreamResponse:
+    # Without `X-Accel-Buffering`, nginx would hold events back in its buffer.
     headers = {"Content-Type": EVENTS, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     response = web.StreamResponse(headers=headers)
     await response.prepare(call.request)
@@ -351,7 +357,8 @@ async def _write(source: _Source, frame: Frame | None, send: Send, envelope: Env
 
 
 def websocket_envelope(frame: Frame | None) -> tuple[bytes, bytes]:
-    """The `Envelope` of JSON: `{"event", "seq"?, "data"}`."""
+    """Return the bytes before and after an event's data in the WebSocket message `{"event", "seq"?,
+    "data"}`."""
     if frame is None:
         return b'{"event":"heartbeat"', b"}"
     position = b"" if frame.seq is None else b'"seq":%d,' % frame.seq
@@ -359,8 +366,8 @@ def websocket_envelope(frame: Frame | None) -> tuple[bytes, bytes]:
 
 
 def websocket_fragment(opcode: WSMsgType, payload: bytes, is_last: bool) -> bytes:
-    """A fragment of a server's message (RFC 6455, sections 5.2 and 5.4). aiohttp sends only whole
-    messages. Its pings and its close may come between two fragments."""
+    """Encode one fragment of a WebSocket message (RFC 6455, sections 5.2 and 5.4), because aiohttp
+    can send only whole messages. Its ping and close frames may come between two fragments."""
     first, size = is_last << 7 | opcode, len(payload)
     if size < 126:
         return struct.pack("!BB", first, size) + payload
@@ -370,7 +377,7 @@ def websocket_fragment(opcode: WSMsgType, payload: bytes, is_last: bool) -> byte
 
 
 def sse_envelope(ids: EventIds, frame: Frame | None) -> tuple[bytes, bytes]:
-    """The `Envelope` of a server-sent event
+    """Return the bytes before and after the data of a server-sent event
     (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
     if frame is None:
         return ids.heartbeat(), b""

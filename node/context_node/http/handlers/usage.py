@@ -1,4 +1,4 @@
-"""Handlers for what models have billed, over all contexts."""
+"""Handlers that record and report the token usage of model calls, across all contexts."""
 
 from collections.abc import Iterator, Sequence
 
@@ -18,7 +18,7 @@ from context_windows.window.items import timestamp
 routes = Routes("Usage")
 
 ROWS_MAX = 100
-"""Of the models, and of the keys."""
+"""Maximum number of models, and of API keys, in a usage report."""
 
 
 @routes.add("GET", "/v1/usage", READ, HANDLER)
@@ -43,9 +43,10 @@ async def get_usage(call: Call, query: UsageQuery) -> UsageResponse:
     "POST", "/v1/usage", WRITE, HANDLER, body_bytes_max=lambda limits: limits.metadata_bytes_max
 )
 async def add_usage(call: Call, body: CallUsageBody, key: str | None) -> None:
-    """Count a call of a model whose answer you do not append.
+    """Record the usage of a model call whose answer you do not append.
 
-    The usage of an appended message is counted already."""
+    The usage of an appended message is counted already.
+    """
     usage = parse_usage(body.usage, {"model": body.model or UNKNOWN_MODEL}, "body")
     if usage is None:
         raise InvalidRequest("usage needs the tokens that the provider counted.", field="usage")

@@ -63,9 +63,11 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
 async def get_window_for_settings(
     call: Call, context_id: str, query: WindowQuery, body: CallBody
 ) -> web.Response:
-    """Read the window for the settings of this call.
+    """Read the window, using the settings in the request.
 
-    It is safe to repeat. If other settings are in force, the key also needs the scope `write`."""
+    It is safe to repeat. Applying settings that differ from the current ones also needs the scope
+    `write`.
+    """
     if query.at_version is not None:
         raise InvalidRequest("An earlier window has no settings; use GET.", field="at_version")
     settings = call_settings(call, body) or CallSettings(PutContext())
@@ -147,9 +149,10 @@ async def compact_context(call: Call, context_id: str, key: str | None) -> Versi
 async def report_usage(
     call: Call, context_id: str, body: UsageBody, key: str | None
 ) -> ContextView:
-    """Report what a provider counted for a window.
+    """Report the provider's token count for a window.
 
-    Corrects the size of later windows."""
+    The node uses it to correct its estimates for later windows.
+    """
     try:
         counted = input_tokens(body.usage)
     except FormatError as error:
@@ -161,8 +164,8 @@ async def report_usage(
 
 
 def _covers(body: CompactBody) -> tuple[int, int] | None:
-    """The range of a rewrite, or None. Raises an `ApiError` for a combination of fields that is
-    not allowed."""
+    """Validate a compaction request, and return the first and last seq in its `covers`, or None.
+    Raises an `ApiError` for fields that cannot be combined."""
     if body.rebuild:
         for name in ("replacement", "covers", "through_seq", "replace_system", "if_incarnation"):
             if getattr(body, name) is not None:

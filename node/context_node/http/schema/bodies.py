@@ -60,16 +60,18 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings of one call. The context's own apply where it omits any, and a context that the
-    call creates gets them as its own. `instructions` and `tools` count against the budget and come
-    with each window; with `null`, those of the named policy apply. `default_metadata` adds the
-    fields that the metadata lacks. That and `retention` stay after the call."""
+    """Settings that apply to one request. Omitted fields come from the context. If the request
+    creates the context, they become its settings. `instructions` and `tools` count against the
+    budget and come with each window; `null` selects those of the named policy. `default_metadata`
+    adds missing metadata fields. These fields and `retention` persist after the request."""
 
     token_budget: Budget | None = None
     trigger_ratio: Ratio | None = None
-    """Compaction starts above this share of the room."""
+    """Compaction starts when the messages fill more than this share of the tokens available to
+    them."""
     target_ratio: Ratio | None = None
-    """Compaction ends at or below this share of the room. Must be less than `trigger_ratio`."""
+    """Compaction shrinks the messages to at most this share of the tokens available to them. Must
+    be less than `trigger_ratio`."""
     policy: PolicyBody | None = None
     tokenizer: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
@@ -90,16 +92,16 @@ class ContextBody(SettingsBody, frozen=True):
 
     metadata: MetadataObject | None = None
     recount: bool | None = None
-    """Recount the window, also given counts."""
+    """Count the window's tokens again, even for messages whose counts the client supplied."""
     follow_policy: bool | None = None
     """Drop the context's own budget and ratios, so that those of its policy apply."""
     withheld_seq: Count | None = None
-    """Keep the messages up to the end of this one's turn from the user's other contexts. That
-    cannot be undone. An import uses it."""
+    """Never quote messages in the user's other contexts, up to the end of the turn that contains
+    this seq. This cannot be undone. Imports use it."""
 
 
 class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings for which the window is wanted."""
+    """The settings to use for this request's window."""
 
     settings: SettingsBody | None = None
     settings_hash: SettingsHash | None = None
@@ -120,15 +122,16 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
 
 
 class AppendBody(CallBody, frozen=True):
-    """Either `message`, or `messages` for an atomic batch. They join the active branch, or begin
-    a new one: behind the message `parent` (0: at the beginning), or as an alternative to the
-    message `replaces`. Both take a seq or a message id. `settings` are put in force first."""
+    """The messages to append: either `message`, or `messages` for an atomic batch. By default they
+    continue the active branch. They start a new branch after the message `parent` (0 for the
+    beginning), or as an alternative to the message `replaces`. Both take a seq or a message id.
+    `settings` are applied first."""
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
     messages: Batch | None = None
     if_version: Version | None = None
     if_seq: Count | None = None
-    """Must equal `last_seq`."""
+    """Append only if the context's `last_seq` has this value."""
     window_version: Count | None = None
     """The `version` of the window that the model answered. It is kept with the messages of role
     `assistant`."""
@@ -138,8 +141,9 @@ class AppendBody(CallBody, frozen=True):
 
 
 class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The branch that becomes active, by one seq or message id: it ends at `head`, at the parent of
-    `before`, or at the newest message under `through`. `if_seq` must equal `last_seq`."""
+    """Selects the new active branch by one seq or message id. The branch ends at `head`, at the
+    parent of `before`, or at the newest descendant of `through`. If given, `if_seq` must equal the
+    context's `last_seq`."""
 
     head: MessageName | None = None
     before: MessageName | None = None
@@ -155,21 +159,22 @@ class ClearBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`seq` is the newest message of the turn, at first its question."""
+    """A request for a lease. `seq` is the question, or the newest message that answers it."""
 
     seq: Count = 0
 
 
 class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`seq` is the draft to stop. By default all answers of the context stop."""
+    """A request to stop answers. `seq` selects one unfinished answer; by default all in the context
+    stop."""
 
     seq: Seq | None = None
 
 
 class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The next revision of the open message `id`, as the text that is new. `base_version` is the
-    `version` in the response to its last save. `open: false` seals it. `window_version` is as in an
-    append."""
+    """New text for the streaming message `id`. `base_version` is the `version` that its last save
+    returned. `open: false` finishes the message. `window_version` is the version of the window that
+    the model answered."""
 
     id: MessageId
     base_version: Version
@@ -184,11 +189,11 @@ class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seq: Count | None = None
     """The last message of the fork. The default is the last one of the active branch."""
     id: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """The default is a generated id."""
+    """The id of the fork. By default one is generated."""
     prefix: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     """The beginning of a generated id. The default is the API key's prefix."""
     metadata: MetadataObject | None = None
-    """Replaces the source's."""
+    """The metadata of the fork. By default it is copied from the original context."""
 
 
 class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -198,7 +203,7 @@ class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class UsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a provider counted for a window."""
+    """The provider's token count for a window."""
 
     usage: JsonObject
     """`usage` of the provider's response, or `{"input_tokens": N}`."""
@@ -211,36 +216,36 @@ class EntryBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     text: Annotated[str, Meta(max_length=ENTRY_CHARS_MAX)]
     replaces: Annotated[list[Seq], Meta(max_length=100)] = []
-    """The ids of the entries that it corrects or merges. They are erased."""
+    """The ids of the entries that the new entry corrects or merges. They are erased."""
 
 
 class CallUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a provider counted for one call of a model."""
+    """The provider's token counts for one model call."""
 
     usage: JsonObject
     """`usage` of the provider's response."""
     model: Annotated[str, Meta(max_length=200)] | None = None
     left_out_tokens: Annotated[int, Meta(ge=0, le=COUNT_MAX)] = 0
-    """By how much the window was shorter than the history."""
+    """The number of tokens in the history that the window left out."""
 
 
 class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A rewrite of the window. `replacement` replaces the range `covers`, or everything up to
-    `through_seq`, or the whole window. `rebuild` builds the window again from the history."""
+    """A manual compaction of the window. `replacement` replaces the range `covers`, or everything
+    up to `through_seq`, or the whole window. `rebuild` builds the window again from the history."""
 
     replacement: (
         Annotated[list[msgspec.Raw], Meta(extra_json_schema={"x-items": MESSAGE})] | None
     ) = None
     covers: Annotated[list[Seq], Meta(min_length=2, max_length=2)] | None = None
-    """[from_seq, to_seq], inclusive."""
+    """The messages to replace, as [from_seq, to_seq], inclusive."""
     through_seq: Seq | None = None
     replace_system: bool | None = None
-    """Put system messages of the replacement in place of those at the beginning. Otherwise they
-    become user messages. Not with `covers`."""
+    """Let the system messages in `replacement` replace the window's leading system messages.
+    Otherwise they become user messages. Cannot be combined with `covers`."""
     if_version: Version | None = None
     if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
-    """The `incarnation` of the context. Refuses the request if the context was purged and another
-    one has its id."""
+    """Compact only if the context still has this `incarnation`, which changes when a context is
+    purged and its id is reused."""
     rebuild: bool | None = None
     """Build the window again from the history."""
 
@@ -277,9 +282,9 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     instructions: Instructions | None = None
     tools: Tools | None = None
     include_window: bool | None = None
-    """Also return the last windows."""
+    """Also return the final window under both the current and the new settings."""
     format: Format | None = None
-    """The format of those windows. It needs `messages`."""
+    """The format of the returned windows. Only allowed with `messages`."""
 
 
 class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -343,7 +348,8 @@ class MembersBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClockBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`now_ms` is the caller's time, in Unix milliseconds. The node refuses unless it agrees."""
+    """A request to reset timestamps. `now_ms` is the caller's time in Unix milliseconds, and the
+    node refuses the request if its own clock disagrees."""
 
     now_ms: Annotated[int, msgspec.Meta(ge=0, le=2**47)]
 

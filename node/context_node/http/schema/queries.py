@@ -18,7 +18,8 @@ Format = Annotated[
         extra_json_schema={"enum": list(FORMATS)},
     ),
 ]
-"""`parsing.check_format` checks it, so that the error can list the formats."""
+"""The name of a message format. `parsing.check_format` validates it, so that the error can list the
+formats."""
 Branches = Annotated[
     Literal["active", "visible", "all"],
     Meta(
@@ -69,12 +70,12 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     create: bool = False
     """Create a missing context, with the `settings` of the request or the cluster's defaults."""
     unless_answer: bool = False
-    """Do not create it if the first message is from a model or a tool. Its chat may have been
-    erased while they worked."""
+    """Ignore `create` if the first message is from a model or a tool, so that a late answer does
+    not recreate an erased chat."""
     format: Format | None = None
-    """The SDK that wrote the messages. The default is their shape."""
+    """The SDK format of the messages. By default it is detected from their shape."""
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
-    """`model` of a new context."""
+    """The model to set if this request creates the context."""
     model_family: ModelFamily | None = None
     recall: bool | None = None
     """Recall earlier messages. By default the policy decides."""
@@ -82,14 +83,16 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ending: Interruption | None = None
-    """Why the answer was not finished. A turn without a draft gets an empty message for it."""
+    """Why the answer was not finished. If no text was saved, an empty message records the
+    ending."""
     seq: Count = 0
-    """The newest message of the turn."""
+    """The seq of the question, or of the newest message that answers it."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     check_key: bool = True
-    """With `false`, the policy may name a key whose file the nodes do not have yet."""
+    """With `false`, accept a policy even if the nodes do not have the key file for its endpoint
+    yet."""
 
 
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -99,7 +102,7 @@ class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class KeyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     usage: bool = True
-    """With false, the response lacks `usage`, and the node needs no other node and no disk."""
+    """With `false`, omit `usage`, so that the node can respond without its disk or other nodes."""
 
 
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -126,8 +129,8 @@ class PageQuery(MessageQuery, frozen=True):
     branch: Branches = "active"
     through: Through | None = None
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """Read the visible messages of this context instead, if it is in the scope of the recall. For
-    ids that a model has chosen."""
+    """Read the visible messages of this other context instead, provided that the policy's recall
+    scope includes it. Use it for context ids that a model has chosen."""
 
 
 class TailQuery(MessageQuery, frozen=True):
@@ -146,28 +149,29 @@ class WindowQuery(MessageQuery, frozen=True):
     at_version: Count | None = None
     """The window as it was at this version: what a model saw then."""
     nearest: Literal["earlier", "later"] | None = None
-    """If `at_version` is gone, read the nearest version on this side."""
+    """If `at_version` is no longer available, read the nearest earlier or later version instead."""
     explain: bool = False
     """Add `explanation`: what became of each message, and why."""
     segments: bool = True
     """With `false`, `segments` is empty, and `omitted` lacks the messages that never were in the
     window. A patch then does not grow with the gaps in the history."""
     cache_marks: bool = True
-    """With `false`, the window has no marks for the prompt cache but your own."""
+    """With `false`, the node adds no prompt cache breakpoints. Your own are kept."""
     model: Annotated[str, Meta(max_length=200)] | None = None
-    """The model that will get the window. If it is not the context's and takes less, the window is
-    fitted to it."""
+    """The model that will get the window. If its token limit is lower than that of the context's
+    model, the window is shortened to fit."""
     model_family: ModelFamily | None = None
     base: Base | None = None
 
 
 class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     branch: Literal["active", "all"] | None = None
-    """The default is `all` for `parts`, whose messages name their parents."""
+    """The branches to export. The default is `all` for the format `parts`, and otherwise
+    `active`."""
     format: Format = "parts"
     media: Media = "inline"
     omitted: bool = False
-    """Also a tombstone for each message that a fork left out, so that no seq is missing."""
+    """Include a tombstone for each message that a fork left out, so that no seq is missing."""
 
 
 class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -186,8 +190,8 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     branch: Branches = "active"
     through: Through | None = None
     scope: bool = False
-    """Search what a model may get: the visible messages of this context, and of the others in the
-    scope of its recall. The user's newest message comes last."""
+    """Search all messages that the model may recall: the visible ones in this context and in the
+    other contexts of its recall scope. The user's newest message ranks last."""
 
 
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -200,15 +204,15 @@ class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 class ProfileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
-    """Names the tenant, for a key that can use several."""
+    """The tenant's prefix, for an API key that can access several tenants."""
     context: Prefix = ""
-    """The id of a context, which names its user in place of `metadata.KEY=VALUE`."""
+    """Select the user who owns this context, instead of giving `metadata.KEY=VALUE`."""
 
 
 class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     ids_only: bool = False
-    """Each line has only `id`."""
+    """Export only the `id` of each context."""
 
 
 class UsageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -218,14 +222,14 @@ class UsageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class AuditQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     action: Name = ""
-    """Such as `purgeContext` or `putPolicy`."""
+    """Only events with this action, such as `purgeContext` or `putPolicy`."""
     key_name: Name = ""
     """The name of the API key."""
     request_id: Name = ""
     context_id: Name = ""
     """Only events about this context."""
     since: Name = ""
-    """A time in RFC 3339; no earlier events."""
+    """Only events from this time on, in RFC 3339."""
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
     """Maximum number of events."""
     cursor: Cursor | None = None

@@ -1,4 +1,4 @@
-"""Adds to a validation error what the caller probably meant."""
+"""Adds hints such as "Did you mean …?" to validation errors."""
 
 import re
 from difflib import get_close_matches
@@ -25,8 +25,8 @@ _shape_of = cache(inspect.type_info)
 
 
 def with_remedy(problem: str, expected: Any, what: str = "field") -> InvalidRequest:
-    """Convert msgspec's error about a value of the type `expected`. `what` is `field` or
-    `parameter`."""
+    """Convert msgspec's validation message for the type `expected` to an `InvalidRequest` with a
+    hint. `what` is `field` or `parameter`."""
     error = invalid_value(problem, what=what)
     path = str(error.details["field"])
     *outer, name = re.sub(r"\[\d+\]", "", path).split(".")
@@ -70,7 +70,7 @@ def _values(shape: inspect.Type | None) -> list[str]:
 
 
 def _options(shape: inspect.Type | None) -> list[inspect.Type | None]:
-    """The types that a value, or an item of it, may have."""
+    """Unwrap annotations, collections and unions, and return the types inside them."""
     if isinstance(shape, inspect.Metadata):
         return _options(shape.type)
     if isinstance(shape, inspect.CollectionType):

@@ -33,8 +33,8 @@ from context_windows.preparation.fields import JsonObject, Parent, Parts
 
 
 class MessageUsage(UsageSum, frozen=True):
-    """What the provider counted for the response that had this message. `input_tokens` includes
-    the tokens of the cache, and `output_tokens` includes the reasoning."""
+    """The provider's token counts for the call that produced this message. `input_tokens` includes
+    cached tokens, and `output_tokens` includes reasoning."""
 
     model: str
 
@@ -73,13 +73,14 @@ class AppendResponse(msgspec.Struct, frozen=True):
 
 
 class StopResponse(msgspec.Struct, frozen=True):
-    """The number of answers that were in progress."""
+    """The number of answers that were stopped."""
 
     stopped: Count
 
 
 class VersionResponse(msgspec.Struct, frozen=True):
-    """The version of the window after a change. `repaired` as for an append."""
+    """The version of the window after a change. `repaired` means that half a surrogate pair in a
+    text was replaced by U+FFFD."""
 
     version: Version
     repaired: Literal[True] | UnsetType = UNSET
@@ -153,8 +154,8 @@ class MessageMetadataResponse(msgspec.Struct, frozen=True):
 
 
 class FormattedMessage(msgspec.Struct, frozen=True):
-    """A stored message as the SDK of `format` has it. A message from another SDK may become
-    several."""
+    """A stored message, converted to the requested SDK format. The conversion may yield several
+    messages."""
 
     seq: Seq
     messages: list[JsonObject]
@@ -164,14 +165,14 @@ class FormattedMessage(msgspec.Struct, frozen=True):
 
 
 class FormattedMessagesResponse(msgspec.Struct, frozen=True):
-    """A page of messages as the SDK of `format` has them. A message from another SDK may become
-    several, and several may become one."""
+    """A page of messages, converted to the requested SDK format. The conversion may split or merge
+    messages."""
 
     messages: list[JsonObject]
     seqs: list[Seq]
-    """For each of `messages`, the seq at which it begins."""
+    """For each item of `messages`, the seq of the first stored message that it came from."""
     metadata: dict[str, JsonObject]
-    """By seq, for the messages that have any."""
+    """The metadata of each message that has any, by seq."""
     last_seq: Count
     previous: Seq | None
     next: Seq | None
@@ -182,7 +183,7 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     erased: list[Seq] | UnsetType = UNSET
     """The erased messages of the page, if it has any."""
     hidden: list[Seq] | UnsetType = UNSET
-    """The same for those that are hidden from the model."""
+    """The seqs of the page's messages that are hidden from the model, if there are any."""
 
 
 class WindowItem(msgspec.Struct, frozen=True):
@@ -197,7 +198,7 @@ class WindowItem(msgspec.Struct, frozen=True):
     covers: list[Seq] | UnsetType = UNSET
     usage: MessageUsage | UnsetType = UNSET
     shortened: bool | UnsetType = UNSET
-    """Long parts lack their middle. The history has it."""
+    """Whether the middle of long parts was cut out. The history keeps the full text."""
     window_version: Version | UnsetType = UNSET
     overtaken: Overtaken | UnsetType = UNSET
     parent: Parent | UnsetType = UNSET
@@ -239,8 +240,8 @@ class WaitingCall(msgspec.Struct, frozen=True):
 
 
 class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
-    """The window as the provider's client takes it: its arguments, and the properties of the
-    window. A model can answer if `waits_for` is empty and `ends_with` is not `assistant`."""
+    """The window as arguments for a provider's SDK, together with its properties. It is ready for
+    the model if `waits_for` is empty and `ends_with` is not `assistant`."""
 
     omitted: list[Omission]
     waits_for: list[str]
@@ -249,20 +250,20 @@ class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
     """The tool calls at the end that have no result yet."""
     ends_with: Literal["user", "assistant", "system", ""]
     messages: list[JsonObject] | UnsetType = UNSET
-    """For all formats but `openai-responses` and `gemini`."""
+    """The messages, in all formats except `openai-responses` and `gemini`."""
     system: str | list[JsonObject] | UnsetType = UNSET
-    """For `anthropic` and `bedrock`."""
+    """The system prompt, in the formats `anthropic` and `bedrock`."""
     input: list[JsonObject] | UnsetType = UNSET
-    """For `openai-responses`."""
+    """The messages, in the format `openai-responses`."""
     contents: list[JsonObject] | UnsetType = UNSET
-    """For `gemini`."""
+    """The messages, in the format `gemini`."""
     system_instruction: JsonObject | UnsetType | None = UNSET
-    """For `gemini`."""
+    """The system prompt, in the format `gemini`."""
     tool_config: Annotated[JsonObject, Meta(description="For `bedrock`.")] | UnsetType = (
         msgspec.field(default=UNSET, name="toolConfig")
     )
     instructions: str | UnsetType = UNSET
-    """For `openai-responses`."""
+    """The system prompt, in the format `openai-responses`."""
     tools: Tools | UnsetType = UNSET
 
 
@@ -279,8 +280,8 @@ class TicketResponse(msgspec.Struct, frozen=True):
 
 
 class ErasureResponse(msgspec.Struct, frozen=True):
-    """The receipt of one request. While it has a `next_cursor`, send the request again with
-    that. The last receipt is `complete`, unless one of them had `kept_profiles`."""
+    """The receipt for one erasure request. If it has a `next_cursor`, repeat the request with that
+    cursor. The last receipt is `complete`, unless any receipt had `kept_profiles`."""
 
     request_id: str
     dry_run: bool
@@ -296,8 +297,8 @@ class ErasureResponse(msgspec.Struct, frozen=True):
 
 
 class UsageRow(UsageSum, frozen=True):
-    """The usage of `calls` calls of models. `left_out_tokens` is by how much their windows were
-    shorter than their histories."""
+    """The total token usage of a group of model calls. `left_out_tokens` counts the tokens of
+    history that their windows left out."""
 
     name: str
     calls: Count
@@ -305,9 +306,9 @@ class UsageRow(UsageSum, frozen=True):
 
 
 class UsageResponse(msgspec.Struct, frozen=True):
-    """`summaries` is the part of the `total` that policies have spent. `days` are named as
-    2026-05-03, the oldest first. `models` and `keys` have the 100 with the most input; the key
-    without a name is the store itself."""
+    """A report of token usage. `summaries` is the part of `total` that policies spent on summaries.
+    `days` have names such as 2026-05-03, oldest first. `models` and `keys` list the 100 with the
+    most input tokens; the key without a name is the store itself."""
 
     total: UsageRow
     summaries: UsageRow
@@ -341,7 +342,7 @@ class AuditResponse(msgspec.Struct, frozen=True):
 
 
 class KeyUsage(msgspec.Struct, frozen=True):
-    """What the contexts with the key's prefix hold, whichever key wrote it. Deleted contexts count
+    """The amount of data under an API key's prefix, whichever key wrote it. Deleted contexts count
     until they are purged. `storage_bytes` is the size of one uncompressed copy."""
 
     contexts: Count
@@ -350,8 +351,7 @@ class KeyUsage(msgspec.Struct, frozen=True):
 
 
 class KeyErrors(msgspec.Struct, frozen=True):
-    """The key's responses with status 429 on all nodes, since the start of the node that
-    responds."""
+    """The number of 429 responses to an API key on all nodes, since the responding node started."""
 
     rate_limited: Count
     storage_limit_exceeded: Count
@@ -368,7 +368,7 @@ class KeyResponse(msgspec.Struct, frozen=True):
     requests_per_second: float | None
     storage_bytes: Count | None
     streams_max: Count | None
-    """Open streams on each node, and running answers in each gateway."""
+    """Maximum number of open streams on each node, and of running answers in each gateway."""
     refused: KeyErrors
     usage: KeyUsage | UnsetType = UNSET
 
@@ -407,7 +407,8 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
-    """All of an export's line but its messages. `view` is the context as the API returns it."""
+    """Return the fields that an export has for a context, apart from its messages. `view` is the
+    context as the API returns it."""
     fields = {
         "id": view["id"],
         **view["own_settings"],
@@ -423,7 +424,8 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def policy_for_request(policy: Mapping[str, Any]) -> dict[str, Any]:
-    """The policy of a response without the generation, which requests do not accept."""
+    """Strip a policy from a response of the fields that requests do not accept, such as its
+    generation."""
     return {
         name: policy[name] for name in policy if name in ("strategy", "config", "ref", "recall")
     }
