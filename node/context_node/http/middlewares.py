@@ -161,11 +161,7 @@ class Middlewares:
             return await handler(request)
         if "%" in request.rel_url.raw_path:
             _check_literal_segments(route.path, request.rel_url.raw_path)
-        ticket = _verify_ticket(environment, request) if route.query is StreamQuery else None
-        ticket_key = None
-        if ticket is not None:
-            request[TICKET], ticket_key = ticket, ticket.key_id
-        request[IDENTITY] = identity = environment.access.identify(request, route, ticket_key)
+        identity = self._authenticate(request, route)
         connection = request.transport
         if not isinstance(connection, ClientConnection):  # The client has disconnected.
             connection = None
@@ -175,39 +171,16 @@ class Middlewares:
             admission = environment.admission
             admission.rates.take(identity.key_id, identity.requests_per_second, admission.clock())
             auth.confine(identity, route, request.match_info)
-        admitted = None
+        admitted: Admitted | None = None
         if not route.is_exempt:
             body_bytes = _body_bytes(request, environment.limits)
             flow = _flow(request, identity, route, body_bytes)
             admitted = await environment.admission.admit(flow, body_bytes, not route.is_waiting)
-            # Streams and long polls are mostly idle, so they do not count as requests in progress.
-            if route.is_waiting:
-                admitted.end()
-                admitted = None
-                if route.is_stream and connection is not None:
-                    connection.flow = environment.admission.queue.flow(
-                        (identity.key_id, Lane.STREAMS)
-                    )
-            elif connection is not None:
-                connection.flow = admitted.ticket.flow
+            admitted = self._charge_connection(connection, identity, route, admitted)
         with admitted or nullcontext():
             if route.is_stream:
                 return await handler(request)
-            task = asyncio.current_task()
-            assert task is not None
-            self._deadlines.begin(task)
-            try:
-                if identity.storage_bytes and admitted and _may_add_data(route):
-                    response = await self._write_within_limit(request, handler, admitted)
-                else:
-                    response = await handler(request)
-            except asyncio.CancelledError:
-                if self._deadlines.has_expired(task):
-                    timeout_s = environment.limits.request_timeout_s
-                    raise _timeout_error(route.is_write, timeout_s) from None
-                raise
-            finally:
-                self._deadlines.end(task)
+            response = await self._run_with_timeout(request, handler, route, admitted)
             limits = environment.limits
             if (
                 type(response) is web.Response
@@ -217,6 +190,55 @@ class Middlewares:
                 accepted = request.headers.get("Accept-Encoding", "")
                 await compression.compress_response(response, body, accepted)
             return response
+
+    def _authenticate(self, request: web.Request, route: Route) -> Identity:
+        """Check the request's API key or stream ticket, and store the result in the request."""
+        environment = self._environment
+        ticket = _verify_ticket(environment, request) if route.query is StreamQuery else None
+        ticket_key = None
+        if ticket is not None:
+            request[TICKET], ticket_key = ticket, ticket.key_id
+        request[IDENTITY] = identity = environment.access.identify(request, route, ticket_key)
+        return identity
+
+    def _charge_connection(
+        self,
+        connection: ClientConnection | None,
+        identity: Identity,
+        route: Route,
+        admitted: Admitted,
+    ) -> Admitted | None:
+        """Choose the queue to which a connection's unsent bytes are charged. Returns the admission
+        to hold while the handler runs, or None if it was released."""
+        if not route.is_waiting:
+            if connection is not None:
+                connection.flow = admitted.ticket.flow
+            return admitted
+        # Streams and long polls are mostly idle, so they do not count as requests in progress.
+        admitted.end()
+        if route.is_stream and connection is not None:
+            queue = self._environment.admission.queue
+            connection.flow = queue.flow((identity.key_id, Lane.STREAMS))
+        return None
+
+    async def _run_with_timeout(
+        self, request: web.Request, handler: Handler, route: Route, admitted: Admitted | None
+    ) -> web.StreamResponse:
+        """Run a handler within the request timeout and the API key's storage limit."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._deadlines.begin(task)
+        try:
+            if request[IDENTITY].storage_bytes and admitted and _may_add_data(route):
+                return await self._write_within_limit(request, handler, admitted)
+            return await handler(request)
+        except asyncio.CancelledError:
+            if self._deadlines.has_expired(task):
+                timeout_s = self._environment.limits.request_timeout_s
+                raise _timeout_error(route.is_write, timeout_s) from None
+            raise
+        finally:
+            self._deadlines.end(task)
 
     async def _write_within_limit(
         self, request: web.Request, handler: Handler, admitted: Admitted

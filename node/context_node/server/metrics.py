@@ -19,6 +19,8 @@ from prometheus_client.registry import Collector
 from context_node.admission.rates import KeyCounts, KeyRates
 from context_node.base.security.api_keys import KeyRing
 from context_node.cluster.replication.audit_log import erasure_counts
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.maintenance.loop import Maintenance
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.cluster.replication.usage_counts import usage_metrics
@@ -84,7 +86,7 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Recoveries from a full disk, without a restart of the process.",
         node.restarts,
     )
-    engine, maintenance, cluster = node.store.engine, node.maintenance, node.cluster
+    engine, maintenance = node.store.engine, node.maintenance
     if engine is None or maintenance is None:
         return
     backup = node.shards.last_backup
@@ -93,6 +95,16 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Start of the newest complete backup, in Unix time.",
         None if backup is None else backup.started_at_ms / 1000,
     )
+    yield from _raft_metrics(node, engine)
+    yield from _cluster_metrics(node)
+    yield from _cache_metrics(maintenance)
+    yield from _chat_metrics(node)
+    yield from _maintenance_metrics(maintenance)
+
+
+def _raft_metrics(node: Node, engine: Engine) -> Iterator[Metric]:
+    """Yield the metrics of the Raft log and of this node's replicas."""
+    cluster = node.cluster
     writer, replicas = engine.writer, list(engine.replicas.values())
     yield counter("log_commits", "Commits of the log, one fsync each.", writer.commits)
     yield counter(
@@ -138,6 +150,11 @@ def node_metrics(node: Node) -> Iterator[Metric]:
     yield by_cause(
         "leaderships_lost", "Leaderships that this node has lost, by reason.", lost, "reason"
     )
+
+
+def _cluster_metrics(node: Node) -> Iterator[Metric]:
+    """Yield the metrics of stalls and snapshot transfers. They are 0 on a standalone node."""
+    cluster = node.cluster
     pauses = cluster.heartbeat.pauses.count if cluster is not None else 0
     yield counter(
         "pauses",
@@ -160,6 +177,10 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Bytes of snapshots received from other nodes.",
         snapshots.received_bytes if snapshots else 0,
     )
+
+
+def _cache_metrics(maintenance: Maintenance) -> Iterator[Metric]:
+    """Yield the metrics of the contexts and unflushed changes in memory."""
     yield gauge(
         "dirty_bytes",
         "Size of applied changes that are not in the state databases yet.",
@@ -177,6 +198,10 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Contexts removed from memory; the next use reads them from disk.",
         maintenance.cache.evicted,
     )
+
+
+def _chat_metrics(node: Node) -> Iterator[Metric]:
+    """Yield the metrics of window reads, live answers and recall."""
     windows = node.windows.counts
     yield gauge("window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes)
     yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
@@ -199,6 +224,10 @@ def node_metrics(node: Node) -> Iterator[Metric]:
     yield counter(
         "windows_evicted", "Rendered windows that were dropped to make room.", windows.evictions
     )
+
+
+def _maintenance_metrics(maintenance: Maintenance) -> Iterator[Metric]:
+    """Yield the metrics of database flushes, checkpoints and vacuums."""
     yield counter("flushes", "Writes of applied changes to a state database.", maintenance.flushes)
     yield counter("checkpoints", "Checkpoints of state databases.", maintenance.checkpoints)
     yield counter(

@@ -161,27 +161,9 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         raise CannotStart(f"{error}.") from error
     secrets = None if node.cluster is None else node.cluster.connections.secrets
     keyring = key_ring(settings, secrets)
-    # `is not None`, as an empty key ring is false but its file must be watched too.
-    named: list[tuple[str, Reloadable | None]] = [
-        ("keys", keyring),
-        ("certificate", client_tls),
-        ("certificate", peer_tls),
-        ("cluster_secret", secrets),
-    ]
-    files = [Reloaded(name, one) for name, one in named if one is not None]
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, shutdown.signalled, number)
-    loop.add_signal_handler(signal.SIGHUP, reload_all, files)
-    compactors = Compactors(
-        node.runs,
-        node.service.compactions.compact,
-        node.service.files.with_files,
-        settings.compactors,
-        now_ms=node.clock.now_ms,
-        jitter=random.random,
-        tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
-    )
+    files = reloadable_files(keyring, client_tls, peer_tls, secrets)
+    handle_signals(shutdown, files)
+    compactors = build_compactors(node, keyring)
     registry, archiver = node_registry(node, keyring, compactors), None
     if settings.archive.is_on:
         from context_node.server.archive import connect_archive  # It loads asyncpg.
@@ -204,11 +186,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     )
     try:
         with explained_start_errors(settings):
-            model_profile("any")  # The first call reads the table of models, for 0.1 s.
-            if node.cluster is not None:
-                # At the first write, loading the vocabulary would slow all other requests, just
-                # when the node has received leaderships. A single node can wait until it is used.
-                await vocabularies.load(options.defaults.tokenizer)
+            await warm_up(node)
             await start_or_stop(node, shutdown)
         if not shutdown.requested.is_set():
             if node.admin is not None and settings.cluster.rebalance == "auto":
@@ -233,6 +211,27 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+async def warm_up(node: Node) -> None:
+    """Load the data that would otherwise delay the first requests."""
+    model_profile("any")  # The first call reads the table of models, for 0.1 s.
+    if node.cluster is not None:
+        # At the first write, loading the vocabulary would slow all other requests, just
+        # when the node has received leaderships. A single node can wait until it is used.
+        await vocabularies.load(node.options.defaults.tokenizer)
+
+
+def build_compactors(node: Node, keyring: KeyRing | None) -> Compactors:
+    return Compactors(
+        node.runs,
+        node.service.compactions.compact,
+        node.service.files.with_files,
+        node.options.compactors,
+        now_ms=node.clock.now_ms,
+        jitter=random.random,
+        tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
+    )
 
 
 def build_http_api(
@@ -554,6 +553,31 @@ class Reloaded:
                     )
                 case Credentials():
                     logger.info("reloaded the certificate", extra={"event": "certificate_reloaded"})
+
+
+def reloadable_files(
+    keyring: KeyRing | None,
+    client_tls: Credentials | None,
+    peer_tls: Credentials | None,
+    secrets: ClusterSecrets | None,
+) -> list[Reloaded]:
+    """Return a reloader for each configured source of keys, certificates or secrets."""
+    # `is not None`, as an empty key ring is false but its file must be watched too.
+    named: list[tuple[str, Reloadable | None]] = [
+        ("keys", keyring),
+        ("certificate", client_tls),
+        ("certificate", peer_tls),
+        ("cluster_secret", secrets),
+    ]
+    return [Reloaded(name, one) for name, one in named if one is not None]
+
+
+def handle_signals(shutdown: Shutdown, files: Collection[Reloaded]) -> None:
+    """Stop on SIGTERM and SIGINT, and reload keys and certificates on SIGHUP."""
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, shutdown.signalled, number)
+    loop.add_signal_handler(signal.SIGHUP, reload_all, files)
 
 
 def reload_all(files: Collection[Reloaded]) -> None:

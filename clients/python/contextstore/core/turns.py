@@ -117,22 +117,8 @@ class TurnCalls:
 
     def begin(self) -> Steps[None]:
         """Store the question, and wait while another worker answers it."""
-        if isinstance(self._question, dict):
-            self._set_id(self._question["id"])
-            seq = yield from self._write(self._ask)
-        else:
-            asked = yield from _question_of(self._context, self._question)
-            self._set_id(asked.get("id") or f"seq-{asked['seq']}")
-            seq, self._read_seq = asked["seq"], asked["seq"] - 1
-            yield from self._poll()
-        if self.answer is None and (seq in self._erased or self._is_hidden):
-            yield from self._lease.release()
-            if seq in self._erased:
-                raise Conflict("This question was erased. Send another one, with a new id.")
-            raise Conflict(
-                "This question is hidden from the model, or cleared. Call unhide or unclear first,"
-                " or send it with a new id."
-            )
+        seq = yield from self._load_question()
+        yield from self._check_answerable(seq)
         while self.answer is None and not self._lease.is_held:
             if not (yield from self._write(self._lease.acquire)):
                 yield Pause(POLL_INTERVAL_S)
@@ -148,6 +134,29 @@ class TurnCalls:
             yield from self._lease.release()
         elif self._must_switch or self._stored_draft:
             yield from self._context.switch_branch(head=self._newest["seq"])
+
+    def _load_question(self) -> Steps[int]:
+        """Store or find the question, read the messages after it, and return its seq."""
+        if isinstance(self._question, dict):
+            self._set_id(self._question["id"])
+            seq = yield from self._write(self._ask)
+        else:
+            asked = yield from _question_of(self._context, self._question)
+            self._set_id(asked.get("id") or f"seq-{asked['seq']}")
+            seq, self._read_seq = asked["seq"], asked["seq"] - 1
+            yield from self._poll()
+        return seq
+
+    def _check_answerable(self, seq: int) -> Steps[None]:
+        """Release the lease and raise `Conflict` if an unanswered question is erased or hidden."""
+        if self.answer is None and (seq in self._erased or self._is_hidden):
+            yield from self._lease.release()
+            if seq in self._erased:
+                raise Conflict("This question was erased. Send another one, with a new id.")
+            raise Conflict(
+                "This question is hidden from the model, or cleared. Call unhide or unclear first,"
+                " or send it with a new id."
+            )
 
     def write(self, text: str, window: Window | None, finish_reason: object) -> Steps[None]:
         """Add text to the streaming answer, without waiting for the network."""

@@ -99,6 +99,38 @@ async def append_messages(
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
     messages = await _new_messages(body, query.format, upload)
+    operation = _operation(call, context_id, query, body, messages, key, lease)
+    read = None if body.window is None else _window_read(call, body.window)
+    async with (
+        service.files.upload(context_id, upload.contents, call.environment.renew_deadline)
+        if upload.contents
+        else _NO_UPLOAD
+    ):
+        if read is None:
+            step = Stepped(await service.appends.append(context_id, operation))
+        else:
+            # A slow window must leave time to report that the append has succeeded.
+            timeout_s = limits.request_timeout_s / 2
+            step = await service.appends.step(context_id, operation, read, timeout_s)
+    response = _response(call, step.appended, operation.batch, is_repaired)
+    # The page is read last, so that it shows all that the lease's former holder has written.
+    if lease is not None:
+        response = await _with_lease(call, context_id, response, lease, messages[-1])
+    if "return=representation" in call.request.headers.get("Prefer", "") and call.may_read:
+        response = await _with_page(call, context_id, response, step.appended)
+    return response if read is None else await _with_window(call, context_id, response, step)
+
+
+def _operation(
+    call: Call,
+    context_id: str,
+    query: AppendQuery,
+    body: AppendBody,
+    messages: Sequence[NewMessage],
+    key: str | None,
+    lease: str | None,
+) -> Append:
+    """Validate the options of an append request, and build its operation for the service."""
     if body.window_version is not None:
         messages = [_with_window_version(message, body.window_version) for message in messages]
     if body.parent is not None and body.replaces is not None:
@@ -121,25 +153,7 @@ async def append_messages(
     )
     if operation.settings is not None and query.model is not None:
         raise InvalidRequest("With settings, give the model there.", field="model")
-    read = None if body.window is None else _window_read(call, body.window)
-    async with (
-        service.files.upload(context_id, upload.contents, call.environment.renew_deadline)
-        if upload.contents
-        else _NO_UPLOAD
-    ):
-        if read is None:
-            step = Stepped(await service.appends.append(context_id, operation))
-        else:
-            # A slow window must leave time to report that the append has succeeded.
-            timeout_s = limits.request_timeout_s / 2
-            step = await service.appends.step(context_id, operation, read, timeout_s)
-    response = _response(call, step.appended, operation.batch, is_repaired)
-    # The page is read last, so that it shows all that the lease's former holder has written.
-    if lease is not None:
-        response = await _with_lease(call, context_id, response, lease, messages[-1])
-    if "return=representation" in call.request.headers.get("Prefer", "") and call.may_read:
-        response = await _with_page(call, context_id, response, step.appended)
-    return response if read is None else await _with_window(call, context_id, response, step)
+    return operation
 
 
 async def _with_lease(

@@ -79,19 +79,11 @@ _PATCH: dict[str, Any] = {
 async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Response:
     """Page through the history."""
     call.check_page_limit(query.limit)
-    from_seq, before, after = query.from_seq, query.before_seq, query.after_seq
-    is_descending = query.direction == "desc"
-    if before is not None or after is not None:
-        if is_descending or [from_seq, before, after].count(None) != 2:
-            raise InvalidRequest(
-                "Give only one of from_seq, before_seq and after_seq. direction works only with"
-                " from_seq.",
-                field="after_seq" if before is None else "before_seq",
-            )
-        from_seq = before - 1 if before is not None else (after or 0) + 1
-        is_descending = before is not None
+    from_seq, is_descending = _page_start(query)
     branch = _shown_branch(query)
-    if is_other := (other := query.other_context or context_id) != context_id:
+    other = query.other_context or context_id
+    is_other = other != context_id
+    if is_other:
         peers = await call.service.searches.check_in_scope(context_id, other)
         await call.service.other_contexts.mark(peers.scope, [other])
         context_id, branch = other, "visible"
@@ -103,9 +95,10 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
         first_seq = min(msgspec.json.decode(page.messages[at])["seq"] for at in (0, -1))
         earlier = await call.service.searches.find_text_before(other, first_seq)
         page = replace(page, messages=await in_thread(_as_shared, page.messages, earlier))
-    if before is not None:
+    is_from_end = query.before_seq is not None
+    if is_from_end:  # The page was read backwards, but is returned in chronological order.
         page = replace(page, messages=page.messages[::-1])
-    return await _page_response(call, context_id, page, query, is_from_end=before is not None)
+    return await _page_response(call, context_id, page, query, is_from_end)
 
 
 @routes.add("GET", CONTEXT + "/tail", READ, PATH, returns=AnyPage)
@@ -247,6 +240,23 @@ async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[
         return Hits([], True, "off")
     operation = SearchContexts(query.q, prefix, filters, query.limit, query.per_context)
     return await call.service.searches.search_contexts(operation)
+
+
+def _page_start(query: PageQuery) -> tuple[int | None, bool]:
+    """Return the seq at which to start reading a page, and whether to read backwards. Raises
+    `InvalidRequest` for parameters that cannot be combined."""
+    from_seq, before, after = query.from_seq, query.before_seq, query.after_seq
+    is_descending = query.direction == "desc"
+    if before is not None or after is not None:
+        if is_descending or [from_seq, before, after].count(None) != 2:
+            raise InvalidRequest(
+                "Give only one of from_seq, before_seq and after_seq. direction works only with"
+                " from_seq.",
+                field="after_seq" if before is None else "before_seq",
+            )
+        from_seq = before - 1 if before is not None else (after or 0) + 1
+        is_descending = before is not None
+    return from_seq, is_descending
 
 
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
