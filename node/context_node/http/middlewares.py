@@ -61,7 +61,7 @@ INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 NO_ROUTE = "none"
-ORDINARY = (404, 409)
+EXPECTED_STATUSES = (404, 409)
 """Statuses that metrics count separately from other 4xx errors. They are normal results of
 existence checks and conditional writes."""
 PREFIX = "contextstore_http"
@@ -329,13 +329,17 @@ class HttpMetrics(Collector):
         # has at its first scrape.
         timed = [route for route in environment.routes.values() if route.is_timed]
         self._durations = {route.name: durations.labels(route.path) for route in timed}
-        kinds = "2xx", "4xx", "5xx", *map(str, ORDINARY)
+        kinds = "2xx", "4xx", "5xx", *map(str, EXPECTED_STATUSES)
         self._requests.update({(route.path, kind): 0 for route in timed for kind in kinds})
         environment.registry.register(self)
 
     def observe(self, route: Route | None, status: int, seconds: float) -> None:
         """Record a completed request. `route` is None if it matched none."""
-        kind = str(status) if route is not None and status in ORDINARY else f"{status // 100}xx"
+        kind = (
+            str(status)
+            if route is not None and status in EXPECTED_STATUSES
+            else f"{status // 100}xx"
+        )
         self._requests[NO_ROUTE if route is None else route.path, kind] += 1
         if route is not None and route.name in self._durations:
             self._durations[route.name].observe(seconds)

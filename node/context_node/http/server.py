@@ -37,7 +37,7 @@ TLS_HANDSHAKE_S = 10.0
 """Maximum duration of a TLS handshake. The other connection limits apply only after the
 handshake."""
 BACKLOG = 4096
-ACCEPTS_PER_TURN = 32
+LISTENERS_PER_SOCKET = 32
 """Number of listeners on one socket. In uvloop, a listener accepts only one connection per loop
 iteration, so with a single listener a health probe would wait behind every new client."""
 READ_AHEAD_BYTES = 64 * 1024
@@ -96,7 +96,7 @@ async def serve(
     listeners: list[asyncio.Server] = []
     try:
         listeners.append(await listen(host, port))
-        for bound in list(listeners[0].sockets) * (ACCEPTS_PER_TURN - 1):
+        for bound in list(listeners[0].sockets) * (LISTENERS_PER_SOCKET - 1):
             listeners.append(await listen(sock=bound.dup()))
     except BaseException:
         for listener in listeners:

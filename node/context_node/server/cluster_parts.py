@@ -110,7 +110,7 @@ class ClusterParts:
         )
         self._spawn = spawn
 
-    def take_part(self) -> None:
+    def start(self) -> None:
         """Connect to the other nodes and start every loop. Call this after the replicas are
         open."""
         self.connections.connect_all()

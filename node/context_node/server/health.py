@@ -44,7 +44,7 @@ CRASHES_MIN = 3
 
 CRASHES_MS = 10 * 60 * 1000
 
-ENDING_S, ENDING_SHARE = 14 * 86_400.0, 0.2
+EXPIRING_S, EXPIRING_SHARE = 14 * 86_400.0, 0.2
 """A certificate is reported as expiring in its last two weeks, or in the last fifth of its lifetime
 if that is shorter. Renewal tools act earlier than that."""
 
@@ -163,7 +163,7 @@ class HealthWatch:
     def _is_certificate_expiring(self) -> bool:
         return any(
             one.ends - self.clock.own_ms() / 1000
-            < min(ENDING_S, ENDING_SHARE * (one.ends - one.begins))
+            < min(EXPIRING_S, EXPIRING_SHARE * (one.ends - one.begins))
             for one in self._validities()
         )
 

@@ -411,7 +411,7 @@ class Node:
         if self.cluster is None:
             await self.service.policies.reconcile()
         else:
-            self.cluster.take_part()
+            self.cluster.start()
             self.tasks.spawn(self.service.policies.keep_copying(), "policies")
             self.tasks.spawn(self.service.live_text.keep_relaying(self.tasks.spawn), "live text")
         self.state.open()
@@ -526,7 +526,7 @@ class Node:
 
     async def _compare(self, replica: Replica) -> bool:
         """Compare a replica with the shard's other replicas, for the periodic integrity check.
-        Returns False if the comparison must be tried again."""
+        Returns False if the comparison gave no result."""
         try:
             return self.admin is None or note_comparison(
                 replica, await self.admin.compare(replica.shard)

@@ -73,7 +73,7 @@ AFTER_CORRUPTION = (
 STOP_TIMEOUT_S = 30.0
 """Maximum time of a stop, in addition to `drain_s` and the request timeout."""
 
-COLLECTED_AFTER = (30_000, 1, 40)
+GC_THRESHOLDS = (30_000, 1, 40)
 """Thresholds of the cyclic garbage collector (`gc.set_threshold`).
 
 Requests leave almost no cycles, so a collection blocks the event loop for nothing. The first
@@ -196,7 +196,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
                 tasks.spawn(archiver.run(), "archive")
             tasks.spawn(compactors.run(), "compactors")
             tasks.spawn(node.health.run(node.conditions), "health")
-            relieve_collector()
+            tune_garbage_collector()
             await report_ready(settings, node, server, is_dev)
             notify_systemd()
             await shutdown.requested.wait()
@@ -399,13 +399,13 @@ def explained_start_errors(settings: Settings) -> Iterator[None]:
         raise CannotStart(str(error)) from error
 
 
-def relieve_collector() -> None:
+def tune_garbage_collector() -> None:
     """Exclude all existing objects from garbage collection. Modules, routes and replicas live as
     long as the process, and each scan of them would block the event loop for tens of
     milliseconds."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(*COLLECTED_AFTER)
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 async def report_ready(settings: Settings, node: Node, server: HttpServer, is_dev: bool) -> None:

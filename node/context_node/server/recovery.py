@@ -21,7 +21,7 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import LogNotes
 from context_node.storage.log.records import RecoveredShard
 
-BELONGS = (
+NEEDS_CLUSTER_SECRET = (
     "this data directory belongs to a cluster; start it with the cluster's secret (see"
     " `contextstore serve --help`)"
 )
@@ -118,7 +118,7 @@ class Recovery:
             await asyncio.sleep(0.001)
         if self.cluster is None and not all(replica.is_only_voter for replica in replicas.values()):
             self.store.close()
-            raise StorageFailed(str(self.options.data_dir), "start", BELONGS)
+            raise StorageFailed(str(self.options.data_dir), "start", NEEDS_CLUSTER_SECRET)
 
     async def report_failure(self, error: BaseException) -> None:
         """Report this node's fatal error to the other nodes."""
@@ -149,7 +149,7 @@ class Recovery:
                 recovered = store.bootstrap(log)
         elif not recovered and cluster is None:
             # A member stays a member after all its replicas have moved away.
-            raise StorageFailed(str(self.options.data_dir), "start", BELONGS)
+            raise StorageFailed(str(self.options.data_dir), "start", NEEDS_CLUSTER_SECRET)
         store.check(log, recovered)
         if cluster is None and log.notes.level < self.options.revision:
             # Without other nodes, no agreement on the feature level is needed.

@@ -61,7 +61,7 @@ class Draft:
 
     def begin(self) -> Steps[None]:
         """Start saving the answer in the background."""
-        self._is_saving, self._lease.on_news = True, self._note_news
+        self._is_saving, self._lease.on_change = True, self._on_lease_change
         yield Spawn(self._keep_saving())
 
     def add(self, text: str) -> None:
@@ -108,7 +108,7 @@ class Draft:
             is_abandoned = stored["metadata"].get(ENDING) == "abandoned"
             self.ending = "abandoned" if is_abandoned else "stopped"
 
-    def _note_news(self) -> None:
+    def _on_lease_change(self) -> None:
         self._needs_check = bool(self.seq) and self._lease.draft_seq != self.seq
         self._saver.set()
         self._sender.set()

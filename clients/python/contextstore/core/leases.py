@@ -50,7 +50,7 @@ class Lease:
         self.is_stopped = False
         self.error: ContextStoreError | None = None
         """The error that ended the lease, if the context was deleted or purged."""
-        self.on_news: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
         """Called from the background when the lease's state changes, for example when the answer is
         stopped."""
         self._context, self._path = context, f"/leases/{id}"
@@ -119,24 +119,26 @@ class Lease:
             keeper.set()
 
     def _keep(self, keeper: Signal) -> Steps[None]:
-        asked_at, has_news = self._clock(), True
+        asked_at, has_changed = self._clock(), True
         # A lease that is acquired again gets a new signal, which ends the old loop.
         while self._keeper is keeper:
             is_waiting = self._is_listening and not self.is_stopped
-            pause_s = (0.0 if has_news else RETRY_S) if is_waiting else RENEW_S
+            pause_s = (0.0 if has_changed else RETRY_S) if is_waiting else RENEW_S
             now, idle_at = self._clock(), self._touched_at + self._idle_s
             if now >= idle_at:
                 logger.warning(
                     "A turn is given up: it wrote nothing for answer_s, %g s.", self._idle_s
                 )
                 yield from self.release("abandoned")
-                self.on_news()
+                self.on_change()
             elif now < asked_at + pause_s:
                 yield Wait(keeper, min(asked_at + pause_s, idle_at) - now)
             else:
                 asked_at = now
-                if has_news := (yield from self._renew(keeper, self._wait_s if is_waiting else 0)):
-                    self.on_news()
+                if has_changed := (
+                    yield from self._renew(keeper, self._wait_s if is_waiting else 0)
+                ):
+                    self.on_change()
 
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
         """Renew the lease, and let the node wait up to `wait_s` for a change. Returns whether the
@@ -145,7 +147,7 @@ class Lease:
         asked_at = self._clock()
         self._has_lapsed = self.may_be_lost
         try:
-            told = yield from self._send("PUT", body={**known, "seq": self.seq, "wait_s": wait_s})
+            state = yield from self._send("PUT", body={**known, "seq": self.seq, "wait_s": wait_s})
         except (NotFound, Deleted) as error:
             self.error = error
             self.drop()
@@ -156,11 +158,11 @@ class Lease:
         # Count from the request, because the node may have renewed the lease long before it
         # responded.
         self._renewed_at = asked_at
-        if told is None or self._keeper is not keeper or told == {**known, "status": "held"}:
+        if state is None or self._keeper is not keeper or state == {**known, "status": "held"}:
             return False
-        self.is_followed, self.draft_seq = told["followed"], told["draft_seq"]
-        self.is_stopped |= told["status"] == "stopped"
-        if told["status"] == "lost":
+        self.is_followed, self.draft_seq = state["followed"], state["draft_seq"]
+        self.is_stopped |= state["status"] == "stopped"
+        if state["status"] == "lost":
             self.drop()
         return True
 

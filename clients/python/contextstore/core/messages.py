@@ -55,12 +55,12 @@ def _in_response(value: JsonObject) -> list[JsonObject]:
     if "choices" in value and "role" not in value:  # OpenAI Chat Completions
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
         message = {**_first(value, "choices", "message"), "role": "assistant"}
-        return [with_usage(_signed(message, value.get("model")), value.get("usage"))]
+        return [with_usage(_with_model(message, value.get("model")), value.get("usage"))]
     if "candidates" in value and "role" not in value:  # Gemini
         model = value.get("model_version") or value.get("modelVersion")
         message = _first(value, "candidates", "content")
         # Gemini omits `parts` if the answer is empty.
-        message = _signed({**message, "parts": message.get("parts") or [{"text": ""}]}, model)
+        message = _with_model({**message, "parts": message.get("parts") or [{"text": ""}]}, model)
         usage = value.get("usage_metadata") or value.get("usageMetadata")
         return [*_automatic_calls(value), with_usage(message, usage)]
     if "stopReason" in value and isinstance(value.get("output"), dict):  # Bedrock
@@ -94,7 +94,7 @@ def _automatic_calls(response: JsonObject) -> list[JsonObject]:
     return turns[start:]
 
 
-def _signed(message: JsonObject, model: Any) -> JsonObject:
+def _with_model(message: JsonObject, model: Any) -> JsonObject:
     """Add the model's name to a message's metadata, because reasoning signatures are valid only for
     the model that made them."""
     return with_metadata(message, {"model": model}) if isinstance(model, str) else message

@@ -39,7 +39,7 @@ class Appended:
 
 @dataclass(frozen=True)
 class Erased:
-    """The erasure of a message."""
+    """The result of erasing a message."""
 
     seq: int
     version: int

@@ -296,7 +296,7 @@ class TurnCalls:
         if draft and draft.ending == "stopped":
             raise Stopped("The answer was stopped.")
         if self.answer is None and (self._lease.may_be_lost or (draft and draft.ending)):
-            yield from self._take_back()
+            yield from self._reacquire_lease()
         is_revision = draft is not None and draft.ending is None
         sent = _as_revision(messages, draft.id) if draft and is_revision else messages
         response: JsonObject = {}
@@ -327,7 +327,7 @@ class TurnCalls:
             raise Conflict("The answer to this question was erased. Use regenerate for another.")
         return result
 
-    def _take_back(self) -> Steps[None]:
+    def _reacquire_lease(self) -> Steps[None]:
         """Acquire the lease again after it may have expired. Text that the node has marked as
         abandoned stays on its own branch, so that the finished answer can still be stored whole.
         Raises `TurnTaken` if another worker has taken over."""

@@ -387,8 +387,8 @@ class Upload:
         size = sum(held[digest].size_bytes for _, digest in references)
         if size > (most := REFERENCED_FILES_MAX * self._limits.file_bytes_max):
             raise TooLarge(
-                f"The references stand for {size} bytes, and may for {most}; split the request, or"
-                " raise the setting file_bytes_max.",
+                f"The referenced files have {size} bytes, but the limit is {most}; split the"
+                " request, or raise the setting file_bytes_max.",
                 field="body",
                 bytes_max=most,
             )
@@ -469,8 +469,8 @@ def _size_with(json: bytes, stubs: Iterable[Stub], digests: set[bytes]) -> int:
 def _check_file(size: int, limits: HttpLimits) -> None:
     if size > limits.file_bytes_max:
         raise TooLarge(
-            f"A file has {size} bytes, and may have {limits.file_bytes_max}; send a smaller one, or"
-            " raise the setting file_bytes_max.",
+            f"A file has {size} bytes, but the limit is {limits.file_bytes_max}; send a smaller"
+            " one, or raise the setting file_bytes_max.",
             field="body",
             bytes_max=limits.file_bytes_max,
         )

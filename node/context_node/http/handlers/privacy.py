@@ -150,7 +150,10 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
             field="prefix",
         )
     if "" in metadata.values():
-        raise InvalidRequest("A value of metadata is empty; give that of a user.", field="metadata")
+        raise InvalidRequest(
+            "A value of metadata is empty; give the value that identifies the user.",
+            field="metadata",
+        )
     fields = {"prefix": prefix} if prefix else {}
     fields |= {f"metadata.{name}": metadata[name] for name in sorted(metadata)}
     details, identity = call.request[DETAILS], call.identity
