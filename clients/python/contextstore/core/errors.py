@@ -145,7 +145,7 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
     except (ValueError, KeyError, TypeError):
         code, details = "", {}
         message = (
-            f"HTTP status {status} came from no Context Store node. Check the URL and proxies."
+            f"HTTP status {status} is not from a Context Store node. Check the URL and proxies."
         )
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else InvalidRequest)
     advice = _ADVICE.get(code, message)

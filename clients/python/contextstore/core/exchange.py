@@ -117,7 +117,7 @@ class Response:
             return json.loads(self.body)
         except ValueError:
             raise ServerError(
-                "The response is no JSON. Check that the URL is that of a Context Store node.",
+                "The response is not JSON. Check that the URL is that of a Context Store node.",
                 status=self.status,
             ) from None
 
@@ -156,7 +156,7 @@ class Nodes:
             if "@" in parts.netloc:
                 # Errors would quote the password.
                 raise ValueError(
-                    "The URL of a node has no user or password. Give an api_key instead."
+                    "The URL must not contain a user or password. Give an api_key instead."
                 )
 
     @property

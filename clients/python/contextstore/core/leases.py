@@ -127,7 +127,7 @@ class Lease:
             now, idle_at = self._clock(), self._touched_at + self._idle_s
             if now >= idle_at:
                 logger.warning(
-                    "A turn is given up: it wrote nothing for answer_s, %g s.", self._idle_s
+                    "Giving up a turn that wrote nothing for %g s (answer_s).", self._idle_s
                 )
                 yield from self.release("abandoned")
                 self.on_change()

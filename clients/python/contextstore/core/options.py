@@ -46,7 +46,7 @@ def shared(
     # Keys from files often end with a line break.
     key = (api_key or os.environ.get("CONTEXTSTORE_API_KEY") or "").strip()
     if not (key.isascii() and key.isprintable()):
-        raise ValueError("The API key has characters that no key has. Copy it again.")
+        raise ValueError("The API key contains invalid characters. Copy it again.")
     headers = {"User-Agent": f"contextstore-python/{VERSION}"}
     if key:
         headers["Authorization"] = f"Bearer {key}"

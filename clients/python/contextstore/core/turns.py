@@ -346,7 +346,7 @@ class TurnCalls:
             draft.ending = "stopped"
             raise Stopped("The answer was stopped.")
         if self._has_moved_on:
-            raise TurnTaken("This answer was taken for abandoned, and the chat has gone on since.")
+            raise TurnTaken("This answer was marked as abandoned, and the chat has moved on.")
         yield from self._context.switch_branch(head=newest)
         if draft is not None:
             draft.ending = "abandoned"
