@@ -83,7 +83,8 @@ class Group:
         replica does not follow `leader` in `term`, and nothing changed."""
 
     def note_silence(self, ticks: int) -> None:
-        """The leader has been silent for so many ticks, also if this follower did not get them."""
+        """Tells a follower that was not being ticked for how many ticks its leader has been
+        silent."""
 
     def propose(self, data: bytes) -> EntryId:
         """Appends `data` (not empty) to the leader's log and returns `(index, term)`. Never
@@ -127,7 +128,8 @@ class Group:
         """Whether `ready` would return work."""
 
     def ready(self, awaits_commits: bool = True) -> Ready | None:
-        """The work of the next turn. None if there is none or a snapshot is being installed.
+        """Returns the next batch of records to persist, messages to send and entries to apply. None
+        if there is no work or a snapshot is being installed.
 
         With `awaits_commits`, a follower asks its leader for a message as soon as the entries that
         it acknowledges are committed. Otherwise it learns that with the next message.
@@ -173,7 +175,7 @@ class Group:
         """The complete status. Too slow for the hot path."""
 
     def conf_state(self) -> bytes:
-        """The configuration in force."""
+        """Returns the group's current membership, encoded."""
 
     @property
     def is_leader(self) -> bool: ...
@@ -183,7 +185,7 @@ class Group:
 
     @property
     def role(self) -> int:
-        """A `Role`."""
+        """This replica's Raft role, as a value of `Role`."""
 
     @property
     def term(self) -> int: ...
@@ -195,7 +197,7 @@ class Group:
     def last_index(self) -> int: ...
     @property
     def log_bytes(self) -> int:
-        """The memory of the log's entries."""
+        """The memory that the log's entries use, in bytes."""
 
     @property
     def persisted_number(self) -> int:
@@ -211,11 +213,11 @@ class Group:
 
 @final
 class Ready:
-    """The work of one turn."""
+    """A batch of work from Raft: records to persist, messages to send and entries to apply."""
 
     @property
     def number(self) -> int:
-        """Counts from 1 without gaps since the start."""
+        """The sequence number of this batch, counted from 1 since the replica started."""
 
     @property
     def log_record(self) -> bytes:
@@ -239,11 +241,12 @@ class Ready:
 
     @property
     def messages(self) -> list[OutgoingMessage]:
-        """`(to, bytes)` that may leave now, in order for each target."""
+        """The `(recipient, bytes)` messages that may be sent now, in order for each recipient."""
 
     @property
     def messages_after_persist(self) -> list[OutgoingMessage]:
-        """`(to, bytes)` that may leave only when this and all earlier records are durable."""
+        """The `(recipient, bytes)` messages to send only once this and all earlier records are
+        durable."""
 
     @property
     def snapshot_targets(self) -> list[SnapshotTarget]:
@@ -287,7 +290,7 @@ class Progress:
     def paused(self) -> bool: ...
     @property
     def pending_snapshot(self) -> int:
-        """The index of the snapshot that is being sent to it, or 0."""
+        """The index of the snapshot that is being sent to the replica, or 0."""
 
 @final
 class Status:
@@ -350,7 +353,7 @@ class Status:
 def unpack_log_record(
     record: bytes,
 ) -> tuple[HardStateFields | None, int, list[LoggedEntry]]:
-    """See `raft.unpack_log_record`."""
+    """Decode a record of the Raft log. Callers use the wrapper `raft.unpack_log_record`."""
 
 def record_bounds(record: bytes) -> RecordBounds:
     """`(first index, last index, has a hard state)`; the indexes are 0 without entries. Fast: it
@@ -363,17 +366,17 @@ def encode_conf_state(
     learners_next: Sequence[int],
     auto_leave: bool,
 ) -> bytes:
-    """See `ConfState.encode`."""
+    """Encode a group's membership, for `ConfState.encode`."""
 
 def decode_conf_state(data: bytes) -> tuple[list[int], list[int], list[int], list[int], bool]:
-    """See `ConfState.decode`."""
+    """Decode a group's membership, for `ConfState.decode`."""
 
 def decode_conf_change(kind: int, data: bytes) -> tuple[list[MemberChange], bytes]:
     """Decode a committed configuration entry: its changes, which are empty if it ends a joint
     configuration, and the context of `Group.propose_conf_change`. Raises `ValueError`."""
 
 def peek_message(message: bytes) -> MessageHeader:
-    """`(MessageKind, from, to, term)` of a peer's message, for lanes and tests. Raises
+    """Read `(MessageKind, from, to, term)` from a Raft message without processing it. Raises
     `BadMessage`."""
 
 def register_checksum_vfs(name: str, base: str) -> None:
@@ -382,9 +385,9 @@ def register_checksum_vfs(name: str, base: str) -> None:
     Raises `RuntimeError` if there is no such VFS."""
 
 def check_pages(file: int, first: int, count: int) -> tuple[int, int | None]:
-    """Read up to `count` pages from page `first`, counted from 0. `file` is the address of an open
-    database file of that VFS. Returns the number of all its pages, and the first corrupt one among
-    those read."""
+    """Verify the checksums of up to `count` database pages from page `first`, counted from 0.
+    `file` is the address of an open file of the checksum VFS. Returns the file's page count, and
+    the first corrupt page found."""
 
 def sync_file(file: int) -> None:
     """Make the writes to an open SQLite file durable, through its VFS, as SQLite itself does.
@@ -427,7 +430,8 @@ class TokenTable:
 
 @final
 class WordCounter:
-    """See `vocabularies.word_counter`. `len()` counts the known words, up to `words_max`."""
+    """Counts tokens with a cache of up to `words_max` words; `len()` is the cache's size.
+    `vocabularies.word_counter` explains the method."""
 
     def __init__(self, count_tokens: Callable[[str], int], words_max: int) -> None: ...
     def count(self, text: str) -> int:
@@ -436,19 +440,22 @@ class WordCounter:
     def __len__(self) -> int: ...
 
 def code_words(text: str) -> tuple[str, list[str]]:
-    """What a tokenizer loses of code. First the parts of the names in camel case, as a text. Then,
-    in lower case: each two neighbouring parts of a name, joined by `_`; a file's name, alone and
-    with its folder; and the first seven digits of a hash, with `*`."""
+    """Extract extra search terms from source code.
+
+    Returns the parts of camel-case names as one text, and a list of lower-case terms: adjacent
+    parts of a name joined by `_`, file names with and without their folder, and the first seven
+    digits of each hash followed by `*`.
+    """
 
 def hash_words(words: Iterable[str]) -> tuple[int, bytes]:
-    """The number of words, and their different hashes: ascending, 4 bytes each. The hashes of words
-    with the same first letters are neighbours."""
+    """Return the number of words, and their distinct hashes, sorted, 4 bytes each. Words with the
+    same first letters get adjacent hashes, for prefix search."""
 
 @final
 class WordMatches:
-    """The messages that have the `terms` of a query: at most 255 words, or three or more letters
-    and `*`. Other words may have their hashes too. Of the messages with one term it counts all, and
-    keeps the first `kept_max`."""
+    """Collects the messages that match a query's `terms`: at most 255 words, or prefixes of three
+    or more letters with `*`. Hash collisions can cause false matches. For each term it counts all
+    matching messages, and keeps the first `kept_max`."""
 
     def __new__(cls, terms: Sequence[str], kept_max: int) -> Self: ...
     def add(
@@ -475,6 +482,8 @@ class WordMatches:
 def change_block(
     hashes: bytes, ends: bytes, offsets: bytes, removed: bytes, added: Sequence[tuple[int, bytes]]
 ) -> tuple[bytes, bytes, bytes]:
-    """The `hashes`, `ends` and `offsets` of a block of the search index without the messages at the
-    `removed` offsets, and then with the `added` ones: each is an offset and its `hash_words`.
-    Raises `ValueError` if an end is beyond the offsets, or needs more than 16 bits."""
+    """Update a block of the search index, and return its new `hashes`, `ends` and `offsets`.
+
+    The messages at the `removed` offsets go first. Each of `added` is an offset and its
+    `hash_words`. Raises `ValueError` if an end is beyond the offsets, or needs more than 16 bits.
+    """

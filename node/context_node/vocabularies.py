@@ -1,10 +1,10 @@
-"""Loads vocabularies off the event loop, in a form so small that a node keeps all of them.
+"""Loads tokenizer vocabularies in a thread, in a form compact enough to keep them all in memory.
 
     await load(tokenizer)
     cost = tokens.count_text(tokenizer, text)    # in a thread, if `needs_thread` says so
 
-OpenAI's encodings are counted by tiktoken, which defines them. The others get a `TokenTable`.
-Importing this module makes the library use these counters in the whole process.
+OpenAI's encodings are counted by tiktoken, which defines them. The others use the native
+`TokenTable`. Importing this module makes the library use these counters in the whole process.
 """
 
 import codecs
@@ -26,12 +26,12 @@ from context_windows.tokens.vocabularies import VOCABULARIES
 OPENAI_ENCODINGS: Final = ("o200k_base", "cl100k_base")
 
 WORDS_MAX: Final = 56 * 1024
-"""Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
-instance after random text, is emptied and fills again with the words in use."""
+"""Maximum number of words whose token counts are cached, which takes 2 MiB. English needs a few
+thousand. A full cache is cleared."""
 
 FILE_TOKENIZER: Final = "o200k_base"
 SAMPLES, SAMPLE_BYTES = 16, 4096
-"""The tokens of a long file of text are estimated from these samples, by that tokenizer."""
+"""The number and size of the samples from which a long text file's token count is estimated."""
 
 _POSSESSIVE = re.compile(r"([+?*]|\d})\+")
 
@@ -44,14 +44,15 @@ async def load(tokenizer: str) -> None:
 
 
 def use_least_memory() -> None:
-    """Give OpenAI's encodings a table too, which saves about 50 MiB."""
+    """Count OpenAI's encodings with the native tables instead of tiktoken, which saves about 50
+    MiB."""
     tokenizers.use_counters(partial(build_counters, by_tiktoken=()))
 
 
 def build_counters(
     vocabulary: str, by_tiktoken: tuple[str, ...] = OPENAI_ENCODINGS
 ) -> tokenizers.Counters:
-    """The node's counters of one of `VOCABULARIES`."""
+    """Build the functions that count tokens for one of `VOCABULARIES`."""
     if vocabulary in by_tiktoken:
         count = tokenizers.tiktoken_counters(vocabulary).any_text
     else:
@@ -62,7 +63,7 @@ def build_counters(
 
 
 def token_table(vocabulary: str) -> TokenTable:
-    """A new table of one of `VOCABULARIES`."""
+    """Build the compact native token counter for one of `VOCABULARIES`."""
     alternatives = VOCABULARIES[vocabulary].alternatives
     if vocabulary == "cl100k_base":  # A DFA has no possessive quantifiers. These only save time.
         alternatives = tuple([_POSSESSIVE.sub(r"\1", each) for each in alternatives])
@@ -71,8 +72,9 @@ def token_table(vocabulary: str) -> TokenTable:
 
 
 def _without_look_ahead(alternatives: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
-    """The same patterns for a DFA, which cannot look ahead. It matches the next character too, and
-    True tells the table to give that character back."""
+    """Rewrite a tokenizer's patterns without lookahead, which a DFA does not support. Such a
+    pattern consumes the next character instead, and is paired with True so that the table gives it
+    back."""
     for pattern in alternatives:
         if pattern == r"\s+(?!\S)":
             yield from [(r"\s+$", False), (r"\s+\s", True)]
@@ -81,29 +83,26 @@ def _without_look_ahead(alternatives: tuple[str, ...]) -> Iterator[tuple[str, bo
 
 
 def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
-    """A function that counts like `count_tokens`, which is a tokenizer's own count of a text, but
-    word by word, with a table of known words. Safe from any thread; two threads may both count a
-    new word.
+    """Wrap a token counter with a cache of counts per word. The result is thread-safe.
 
-    A tokenizer spends its time on splitting a text by its pattern, and on tables of several
-    megabytes that are cold between two requests. Most texts consist of words that have occurred
-    before, and their counts can be added up, because the patterns start a new piece
+    A tokenizer spends its time on splitting a text, and on tables of several megabytes that leave
+    the CPU cache between requests. Most texts consist of words that have occurred before. Their
+    counts can be added up, because the tokenizers always start a new piece
 
     - at the last of several blanks, if text follows,
     - after the last line break in white space, if text follows that does not begin with a slash,
-    - at an ASCII mark after an ASCII letter or digit, except an apostrophe.
+    - at ASCII punctuation after an ASCII letter or digit, except an apostrophe.
 
-    A word here is what lies between two such boundaries, so JSON and code have known words too.
-    The tokenizer counts the new ones.
+    A word here is the text between two such boundaries, so JSON and code have known words too.
 
-    Invariants: the sum is exactly the tokenizer's count of the whole text; a table has a fixed
+    Invariants: the sum is exactly the tokenizer's count of the whole text; the cache has a fixed
     size; a text of unknown words costs little more than counting it twice.
     """
     return WordCounter(count_tokens, WORDS_MAX).count
 
 
 def count_text_file(content: bytes) -> int:
-    """An estimate of the tokens of a file, on the safe side; 0 unless the content is UTF-8."""
+    """Estimate a text file's token count from samples, with a 10 % margin. 0 unless it is UTF-8."""
     decoder = codecs.getincrementaldecoder("utf-8")()
     try:
         for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
@@ -119,8 +118,8 @@ def count_text_file(content: bytes) -> int:
 
 
 def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
-    """Whether counting these parts may block an event loop for too long: whether they have more
-    than `chars_max` characters, or may have a file to read. Stops at the limit."""
+    """Return whether counting these message parts could block the event loop for too long, because
+    they exceed `chars_max` characters or may contain a file."""
     left = chars_max
     pending: list[Any] = list(parts)
     while pending:
@@ -143,8 +142,8 @@ def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHA
 
 
 def _release_free_memory() -> None:
-    """glibc would keep the blocks that a build has freed. Other C libraries have no
-    `malloc_trim`."""
+    """Return freed memory to the operating system, because glibc would otherwise keep it. Does
+    nothing with other C libraries."""
     library = ctypes.CDLL(None)
     if hasattr(library, "malloc_trim"):
         library.malloc_trim(0)

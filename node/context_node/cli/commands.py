@@ -1,10 +1,11 @@
-"""The list of all commands, and those that run a node.
+"""The entry point of `contextstore`, with the list of all commands. Also defines `dev` and `serve`,
+which run a node.
 
 A command is imported only when it is called, so that `--help` is fast and a node loads no other
 command. Other packages can add commands through the entry-point group `contextstore.commands`.
 
-A built-in command takes precedence over one with the same name. A command that cannot be loaded
-reports the reason when it is called, and does not affect the others.
+A built-in command takes precedence over a plugin with the same name. A command that cannot be
+loaded reports the reason when it is called, and does not affect the others.
 """
 
 import gc
@@ -81,7 +82,7 @@ COMMANDS = (
 
 
 class CommandGroup(click.Group):
-    """Lists the built-in commands in their order, then those of other packages by name."""
+    """The top-level command group. It lists the built-in commands first, then plugins by name."""
 
     _lazy: ClassVar = {command.name: command for command in COMMANDS}
 
@@ -117,7 +118,7 @@ def added() -> dict[str, EntryPoint]:
 
 
 def _load_added(entry: EntryPoint) -> click.Command:
-    """Load the command. If that fails, return a command that reports the reason."""
+    """Load a plugin's command. If that fails, return a stand-in that reports the reason."""
     reason = "it is not a click command"
     try:
         command = entry.load()
@@ -246,7 +247,8 @@ def run_node(
 
 
 def _start_gateway(upstream: str, settings: Settings) -> None:
-    """In a process of its own. Each of the two ends when the other does."""
+    """Start a gateway in a child process. When either the node or the gateway exits, so does the
+    other."""
     if not settings.port or settings.tls_cert_file:
         raise CannotStart("--upstream needs a fixed port without TLS. Run `contextstore gateway`.")
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
@@ -257,6 +259,8 @@ def _start_gateway(upstream: str, settings: Settings) -> None:
         command += ["--secret-file", os.path.join(settings.data_dir, "gateway.secret")]
     if settings.cors_origins and "CONTEXTSTORE_GATEWAY_CORS_ORIGINS" not in os.environ:
         command += ["--cors-origins", ",".join(settings.cors_origins)]
+    # The pipe closes however this process ends, which stops the gateway. A separate process group
+    # keeps Ctrl-C from reaching the gateway directly.
     child = Popen([sys.executable, "-m", "context_node", *command], stdin=PIPE, process_group=0)
 
     def stop_with_it() -> None:

@@ -28,7 +28,7 @@ IDS_SHOWN_MAX = 20
 
 @dataclass(slots=True)
 class Receipt:
-    """The sum of the receipts of all requests."""
+    """The combined result of all requests that one `erase` command sends."""
 
     dry_run: bool
     complete: bool = False
@@ -79,6 +79,7 @@ def erase_command(
         )
     send = partial(_send, url, key, {"prefix": prefix, "metadata": metadata}, quiet=quiet)
     receipt = Receipt(dry_run=True)
+    # A dry run also finds the contexts to show before asking for confirmation.
     if dry_run or not yes:
         interruptible("Stopped. Nothing was erased.")(send)(receipt, None)
     if not dry_run and (yes or receipt.contexts):
@@ -112,7 +113,8 @@ async def _send(
     *,
     quiet: bool,
 ) -> None:
-    """Send all requests of an erasure. `total`: the expected number of contexts."""
+    """Erase the selected contexts, or only count them in a dry run, and fill in `receipt`. `total`
+    is the expected number of contexts, for the progress bar."""
     async with connected(url, key) as client:
         title = "search" if receipt.dry_run else "erase"
         with ProgressBar(title, total, unit=" contexts", quiet=quiet) as progress:

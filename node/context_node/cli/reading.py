@@ -1,7 +1,7 @@
-"""`list`, `search`, `show`, `tail` and `window`: conversations and their windows as text for a
-terminal.
+"""The commands `list`, `search`, `show`, `tail` and `window`, which print conversations and their
+windows in a terminal.
 
-Messages are untrusted, so their control characters are shown and never reach the terminal.
+Messages are untrusted, so their control characters are escaped.
 """
 
 import json
@@ -22,9 +22,9 @@ from contextstore import AsyncStore, ContextInfo, NotFound
 PAGE = 500
 
 FOLDED_CHARACTERS = 100
-"""Tool calls, their results and reasoning are cut to this length unless they are unfolded."""
+"""Length to which tool calls, tool results and reasoning are truncated without `--full`."""
 ID_CHARACTERS = 40
-"""Longer ids do not widen the column of the others."""
+"""Maximum width of the id column. A longer id overflows only its own row."""
 COLOURS = {"user": "green", "assistant": "cyan", "system": "yellow", "developer": "yellow"}
 NOT_READ = "Only the archive has this message, and it cannot be read now."
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
@@ -68,7 +68,7 @@ TOO_LARGE = {
     "newest_unit": "the newest message",
     "question": "the last question",
 }
-"""The part with which a window exceeds its budget."""
+"""Descriptions of the API's reasons why a window exceeds its token budget."""
 SEEN = frozenset({"here", "shortened", "cleared", "partial"})
 
 
@@ -265,12 +265,12 @@ async def window_command(
 
 
 def safe(text: str) -> str:
-    """The text with visible control characters, except for line breaks and tabs."""
+    """Escape all control characters except line breaks and tabs, for printing in a terminal."""
     return _CONTROLS.sub(lambda found: f"\\x{ord(found[0]):02x}", text.replace("\r\n", "\n"))
 
 
 def local_time(time: str) -> str:
-    """A time of the API in the zone of this machine, to the minute."""
+    """Format an API timestamp in the local time zone, to the minute."""
     return datetime.fromisoformat(time).astimezone().strftime("%Y-%m-%d %H:%M")
 
 
@@ -279,7 +279,7 @@ def counted(count: int, noun: str) -> str:
 
 
 def context_lines(contexts: list[ContextInfo]) -> Iterator[str]:
-    """A table of contexts."""
+    """Yield one table row for each context, for the `list` command."""
     width = min(max((len(one.id) for one in contexts), default=0), ID_CHARACTERS)
     for one in contexts:
         title = one.metadata.get("title") or one.preview
@@ -293,10 +293,11 @@ def context_lines(contexts: list[ContextInfo]) -> Iterator[str]:
 
 
 def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[int] = ()) -> str:
-    """A message with its title line. A summary in a window has no seq. `siblings` are the seqs of
-    the message and its alternatives."""
+    """Format a message under a title line. `siblings` are the seqs of the message and of its
+    alternatives on other branches."""
     role = safe(message["role"])
     title = click.style(role, fg=COLOURS.get(role, "magenta"), bold=True)
+    # Items that the store adds to a window, such as summaries, have no seq.
     if message["seq"] is not None:
         details = f"#{message['seq']}"
         if "inserted_at" in message:
@@ -324,7 +325,7 @@ def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[
 
 
 def usage_text(model: str, usage: dict[str, int]) -> str:
-    """What a provider counted for a model, in a line."""
+    """Format the token usage that a provider reported for a model, in one line."""
     cached = {"cached": usage["cache_read_tokens"], "to the cache": usage["cache_write_tokens"]}
     read = _with_shares(f"{usage['input_tokens']:,} tokens in", cached)
     wrote = _with_shares(
@@ -339,8 +340,8 @@ def _with_shares(text: str, shares: dict[str, int]) -> str:
 
 
 def _lines(passage: Passage, is_unfolded: bool) -> Iterator[str]:
-    """A passage of a message. Texts are complete, others take one line unless unfolded: `→` marks
-    what a tool gets, `←` what it returns."""
+    """Format one part of a message. Text is shown in full, and other parts in one line unless
+    `is_unfolded`. `→` marks a tool call, and `←` a tool result."""
     kind, text, tool, piece = passage
     members = {name: value for name, value in piece.part.items() if name != "type"}
 
@@ -366,14 +367,14 @@ def value_text(value: Any, is_unfolded: bool) -> str:
 
 
 def shortened(text: str) -> str:
-    """The beginning of a text on one line."""
+    """Collapse a text to one line, and truncate it to `FOLDED_CHARACTERS`."""
     line = " ".join(text[: 2 * FOLDED_CHARACTERS].split())
     is_complete = len(text) <= 2 * FOLDED_CHARACTERS and len(line) <= FOLDED_CHARACTERS
     return line if is_complete else line[:FOLDED_CHARACTERS] + "…"
 
 
 def window_title(window: dict[str, Any]) -> str:
-    """What the model gets, in a line."""
+    """Summarize a window in one line: its version, messages and tokens."""
     seen = sum(item["seq"] is not None for item in window["messages"])
     size = f"{window['used_tokens']:,} of {counted(window['token_budget'], 'token')}"
     title = f"{seen:,} of {counted(window['last_seq'], 'message')}, {size}"
@@ -383,7 +384,8 @@ def window_title(window: dict[str, Any]) -> str:
 
 
 def window_texts(window: dict[str, Any], is_unfolded: bool) -> Iterator[str]:
-    """The messages of a window. With an `explanation`, also what became of the others."""
+    """Format each message of a window. If the window has an `explanation`, add notes on the
+    messages that were left out or changed."""
     for name in ("instructions", "tools"):
         if window.get(name):
             size = click.style(counted(window[f"{name}_tokens"], "token"), dim=True)
@@ -399,8 +401,8 @@ def window_texts(window: dict[str, Any], is_unfolded: bool) -> Iterator[str]:
 
 
 def explanation_text(found: dict[str, Any], following: dict[str, Any] | None = None) -> str:
-    """What became of a range of messages, since when, and why. `following` is the next item of the
-    window, which is its summary if it has one."""
+    """Explain when and why a range of messages was left out of the window or changed. `following`
+    is the window's next item, which may be the summary of that range."""
     first, last = found["from_seq"], found["to_seq"]
     messages = f"#{first}" if first == last else f"#{first} to #{last}"
     text = f"── {messages}: {STATES.get(found['state'], found['state'])}"
@@ -415,7 +417,7 @@ def explanation_text(found: dict[str, Any], following: dict[str, Any] | None = N
 
 
 def result_text(result: dict[str, Any]) -> str:
-    """A title line, and the snippet with its matches in bold."""
+    """Format a search result: a title line, then the snippet with its matches in bold."""
     place = result["context_id"] + (f"  #{result['seq']}" if result["seq"] else "")
     if (snippet := result["snippet"]) is None:
         return f"{place}\n{click.style(NOT_READ, dim=True)}"
@@ -429,7 +431,8 @@ def result_text(result: dict[str, Any]) -> str:
 
 
 class Printer:
-    """Prints messages one after the other. Of one that has grown, it prints what is new."""
+    """Prints a live conversation for `tail`. When a streaming message grows, only the new text is
+    printed."""
 
     def __init__(self, is_unfolded: bool) -> None:
         self._is_unfolded = is_unfolded
@@ -437,7 +440,8 @@ class Printer:
         self._shown = ""
 
     def switch(self, event: dict[str, Any]) -> None:
-        """Say that the next messages follow an earlier one. `event` is the stream's `branch`."""
+        """Print a divider for a switch to another branch. `event` is the stream's `branch`
+        event."""
         keep_seq = event["keep_seq"]
         text = "── another branch, " + (f"after #{keep_seq}" if keep_seq else "from the beginning")
         click.echo(("\n\n" if self._shown else "") + click.style(text, dim=True), nl=False)

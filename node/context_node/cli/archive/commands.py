@@ -181,7 +181,8 @@ async def restore_command(
 
 
 async def _known_erasures(archive: ArchiveReader, destination_url: str | None) -> KnownErasures:
-    """The erasures that the archive and a destination of backups have records of."""
+    """Load the records of past erasures from the archive and, if given, from a backup destination,
+    so that the restore does not bring erased data back."""
     known = KnownErasures()
     known.add(archive.cluster_id, await archive.erasures())
     if destination_url is not None:
@@ -206,6 +207,7 @@ def _print_restored(report: RestoreReport, seconds: float) -> None:
             f"{report.cut:,} contexts lack their newest messages, because these had not reached the"
             " archive. Their windows were rebuilt."
         )
+    # Seq 0 stands for a whole context.
     if seqs := [seq for some in report.erased.values() for seq in some]:
         click.echo(
             f"{seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages stay erased,"

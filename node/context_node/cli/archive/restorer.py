@@ -1,10 +1,10 @@
 """`contextstore archive restore`: restores the contexts of an archive into an empty cluster.
 
-A restore is safe to repeat. It restores named policies first, and then loads each context as a fork
-is loaded: its rows in parts, and its record last. The cluster validates all data.
+A restore is safe to repeat. It restores named policies first. Then it uploads each context: the
+messages in several requests, and the context's own record last. The cluster validates all data.
 
-At most `concurrency` contexts are in progress, each with one part in memory. A failed context does
-not stop the others.
+At most `concurrency` contexts are in progress, each with one request in memory. A failed context
+does not stop the others.
 """
 
 import os
@@ -44,11 +44,11 @@ _pack = msgspec.msgpack.Encoder().encode
 
 @dataclass(slots=True)
 class RestoreReport:
-    """The results of a run."""
+    """Counts what a restore has done, for the summary that the command prints."""
 
     contexts: int = 0
     present: int = 0
-    """Contexts that were already complete."""
+    """Number of contexts that an earlier, interrupted run had already restored."""
     messages: int = 0
     """Messages sent by this run."""
     size_bytes: int = 0
@@ -58,7 +58,8 @@ class RestoreReport:
     """Contexts whose newest messages had not reached the archive."""
     policies: int = 0
     erased: dict[str, list[int]] = field(default_factory=dict)
-    """By context: the messages that were erased again; [0] if it was purged, and so left out."""
+    """The seqs of the messages that were erased again, by context id. `[0]` means that the whole
+    context had been purged, and was not restored."""
     failed: set[str] = field(default_factory=set)
     """The ids of failed contexts."""
 
@@ -91,9 +92,10 @@ class Restorable:
     window: WindowRecord
     last_seq: int
     unsealed: Mapping[int, CopiedMessage]
-    """By seq, the messages from the first open one on. They have no rows of their own."""
+    """The first message that was still streaming and all later messages, by seq. The archive stores
+    these in the context's record instead of the messages table."""
     preamble: bytes = b""
-    """Its own instructions and tools, as stored."""
+    """The context's instructions and tools, in their stored encoding."""
 
 
 async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restorable:
@@ -113,8 +115,10 @@ async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restor
             "Its instructions and tools in the archive are damaged. Restore its row from a backup."
         )
     last_seq = row.archived_seq
+    # An unfinished batch may have written messages beyond the recorded position.
     if meta.last_seq > last_seq:
         last_seq = await archive.whole_upto(row, meta.last_seq)
+    # The messages in the record are usable only if no message before them is missing.
     if unsealed and last_seq >= meta.sealed_seq:
         rows = dict(enumerate(unsealed, meta.sealed_seq + 1))
         return Restorable(row, meta, window, meta.last_seq, rows, preamble)
@@ -199,7 +203,7 @@ class Restorer:
         return totals
 
     async def _compare(self, row: ArchivedContextRow) -> Comparison:
-        """Raises `ContextFailed` unless the history is the same in cluster and archive."""
+        """Compare a restored history with the archive. Raises `ContextFailed` if they differ."""
         context = await _restorable(self._archive, row)
         found = await compare_messages(
             self._client, self._archive, row.id, row.incarnation, context.last_seq, context.unsealed
@@ -219,8 +223,8 @@ class Restorer:
     async def _newest(
         self, rows: AsyncIterator[ArchivedContextRow]
     ) -> AsyncIterator[ArchivedContextRow]:
-        """The first row of each id. The others are of older contexts, whose purge had not reached
-        the archive."""
+        """Yield only the newest archived context for each id. Older contexts with that id were
+        purged, but the purge had not reached the archive."""
         self.report.older, newest = 0, ""
         async for row in rows:
             if row.id == newest:
@@ -249,6 +253,7 @@ class Restorer:
         erasures = self._known.of(row.id, context.meta, self._archive.cluster_id)
         if erasures:
             self.report.erased[row.id] = erasures
+        # The whole context was purged, so it must not come back.
         if erasures == [0]:
             self._count(last_seq, 0, 0)
             return
@@ -276,7 +281,8 @@ class Restorer:
         self.report.cut += completion.is_rebuilt
 
     async def _batches(self, context: Restorable, copy: ContextCopy) -> AsyncIterator[RowBatch]:
-        """The messages and files of a context, in at least one batch. Raises `ContextFailed`."""
+        """Yield the messages and files of a context in batches, at least one. Raises
+        `ContextFailed`."""
         row = context.row
         if not context.last_seq:
             yield RowBatch()
@@ -296,8 +302,8 @@ class Restorer:
                 self._count(0, 0, len(content))
 
     async def _page(self, context: Restorable, first: int) -> list[CopiedMessage]:
-        """The messages from `first` up to the next missing one. Raises `ContextFailed` if `first`
-        itself is missing or a message is damaged, or `ArchiveError`."""
+        """Read a page of consecutive messages from seq `first`. Raises `ContextFailed` if `first`
+        is missing or a message is damaged, and `ArchiveError` if the read fails."""
         row, last = context.row, context.last_seq - len(context.unsealed)
         if first > last:
             return [context.unsealed[first]]

@@ -42,16 +42,18 @@ from contextstore import AsyncStore, NotFound, ServerError, Unavailable
 
 FINDINGS_MAX = 1_000
 AGAIN_S = 3.0
-"""Time before rows that seem left over are checked again, because purges reach the archive with a
-delay."""
+"""Delay before archived contexts that the cluster lacks are checked again. A purge takes a moment
+to reach the archive."""
 
 SUSPECTS_MAX = 10_000
-"""Maximum number of such rows to check again. A running purge would not leave more."""
+"""Maximum number of apparently left-over contexts to check again. A purge in progress would not
+explain more, so the rest are reported at once."""
 
 LATE = "not archived yet"
 
 EXPORT = "/export?media=reference&omitted=true"
-"""A reference has the hash of its file, so contents need not be downloaded."""
+"""The path that downloads a history with references in place of files. A reference includes the
+file's hash, so the contents are not needed for a comparison."""
 
 RANGES_MAX = 20
 
@@ -66,8 +68,8 @@ class Discrepancy(NamedTuple):
 
 @dataclass(slots=True)
 class VerifyReport:
-    """The results of a run. `findings` has the first `FINDINGS_MAX`; `kinds` counts all of them by
-    kind."""
+    """The result of comparing a cluster with its archive. `findings` lists the first `FINDINGS_MAX`
+    differences, and `kinds` counts all differences by kind."""
 
     contexts: int = 0
     messages: int = 0
@@ -116,6 +118,7 @@ class Verifier:
         own = None if view is None else int(view["incarnation"])
         for row in rows:
             if row.incarnation != own and len(self._suspects) < SUSPECTS_MAX:
+                # The record is dropped, because thousands of these rows may wait in memory.
                 self._suspects.append(row._replace(node_data=None))
             elif row.incarnation != own:
                 self._report_left_over(row)
@@ -206,6 +209,7 @@ class Verifier:
         """Check the files of the archived messages up to `upto` against their hashes."""
         with suppress(*MALFORMED):
             record = row.node_data and verified(row.node_data, row.id, row.incarnation)
+            # A context that never had a file needs no second pass over its history.
             if record and not read_meta(record).rows.file_changes:
                 return
         digests: set[bytes] = set()
@@ -224,7 +228,7 @@ class Verifier:
                 self._found("missing", row.id, f"the file {digest.hex()}, or it is damaged")
 
     async def _is_current(self, row: ArchivedContextRow | None) -> bool:
-        """Whether the context has not changed since its row was listed."""
+        """Return whether an archived row has the same revision as the context in the cluster."""
         record = row and row.node_data and await self._archive.record(row)
         if row is None or not record:
             return False
@@ -232,7 +236,8 @@ class Verifier:
         return found is not None and found["revision"] == read_meta(record).revision
 
     async def _count_unsealed(self, row: ArchivedContextRow, after: int, last: int) -> int:
-        """How many of the messages (`after`, `last`] the archive has in the record."""
+        """Count the messages in (`after`, `last`] that the archive stores in the context's record,
+        because they are streaming or follow a streaming message."""
         with suppress(ArchiveError, *MALFORMED):
             if (record := await self._archive.record(row)) and read_unsealed(record):
                 meta = read_meta(record)
@@ -258,8 +263,8 @@ class Verifier:
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
 
     async def _stray(self, stray: Stray) -> None:
-        """Report archived messages that no row of a context covers, unless they are new or were
-        erased in the meantime."""
+        """Report archived messages that belong to no context or lie beyond its end. Messages that
+        were appended or erased during the check are not reported."""
         found = await find_context(self._client, stray.id)
         if found is not None and int(found["incarnation"]) != stray.incarnation:
             found = None
@@ -286,10 +291,11 @@ class Ranges:
     ranges: list[tuple[int, int]] = field(default_factory=list)
 
     def add(self, seq: int) -> None:
-        """Calls must be in ascending order."""
+        """Add a seq, which must be greater than all seqs added before."""
         self.count += 1
         if self.ranges and self.ranges[-1][1] == seq - 1:
             self.ranges[-1] = (self.ranges[-1][0], seq)
+        # One range more than is shown is kept, so that `__str__` knows when to add "…".
         elif len(self.ranges) <= RANGES_MAX:
             self.ranges.append((seq, seq))
 
@@ -315,7 +321,7 @@ class Comparison:
     patched: Ranges = field(default_factory=Ranges)
     """Messages that differ only in their metadata, as they do until a patch is archived."""
     newer: int = 0
-    """The number of further messages in the cluster."""
+    """Number of messages in the cluster after the compared range."""
     digest: bytes = b""
     """The hash of the cluster's compared messages, each followed by a newline."""
 
@@ -328,8 +334,11 @@ async def compare_messages(
     upto: int,
     unsealed: Mapping[int, CopiedMessage] | None = None,
 ) -> Comparison:
-    """Compare the messages up to seq `upto` in the cluster and in the archive. The last ones may
-    be `unsealed`, which have no rows. Raises `ContextStoreError` or `ArchiveError`."""
+    """Compare a context's messages up to seq `upto` in the cluster and in the archive.
+
+    `unsealed` supplies the newest messages if the archive stores them in the context's record
+    instead of the messages table. Raises `ContextStoreError` or `ArchiveError`.
+    """
 
     async def read(chunks: AsyncIterator[bytes]) -> Comparison:
         result, digest = Comparison(), blake2b(digest_size=32)
@@ -367,8 +376,8 @@ async def compare_messages(
 async def _merged_by_id(
     views: AsyncIterator[dict[str, Any]], rows: AsyncIterator[ArchivedContextRow]
 ) -> AsyncIterator[tuple[dict[str, Any] | None, list[ArchivedContextRow]]]:
-    """Merge both lists, which are ordered by id. Yields the cluster's context (None if missing) and
-    the archive's rows for each id."""
+    """Join the cluster's contexts with the archive's rows, both ordered by id. For each id, yield
+    the cluster's context (None if missing) and the archive's rows."""
     view, row = await anext(views, None), await anext(rows, None)
     while view is not None or row is not None:
         context_id = min(([view["id"]] if view else []) + ([row.id] if row else []))
@@ -384,7 +393,8 @@ async def _merged_by_id(
 async def _with_references(
     archive: ArchiveReader, context_id: str, incarnation: int, body: bytes
 ) -> bytes:
-    """A message as `EXPORT` has it. Files for which a format has no reference are inline."""
+    """Convert an archived message to the form that the cluster exports, so that their bytes can be
+    compared. Files become references, or inline data if the format has no references."""
     if not (keys := file_keys([body])):
         return body
     pieces: list[bytes] = []

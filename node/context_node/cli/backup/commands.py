@@ -76,7 +76,7 @@ def duration_s(_context: click.Context, _option: click.Parameter, text: str | No
 
 
 class _BackupGroup(click.Group):
-    """Ends its commands with 1 for `BackupFailed`, and with 2 for `BackupRefused`."""
+    """A command group that exits with code 1 on `BackupFailed` and 2 on `BackupRefused`."""
 
     def invoke(self, ctx: click.Context) -> Any:
         # A thread of obstore still calls into Python just after it has delivered its result. If the
@@ -414,6 +414,7 @@ async def prune_command(
 
 def _exit_if_files_lack(manifest: Manifest) -> None:
     if manifest.corrupt_files:
+        # `omissions` lists the warnings first, and the corrupt files after them.
         for sentence in manifest.omissions[len(manifest.warnings) :]:
             click.echo(f"Warning: {sentence}", err=True)
         click.echo(
@@ -461,7 +462,7 @@ def _described(entry: Entry) -> dict[str, Any]:
 
 
 def _summary(manifest: Manifest) -> dict[str, Any]:
-    """A backup, for `--json`."""
+    """Return the fields that describe a backup in `--json` output."""
     finished = manifest.finished_at_ms
     return {
         "name": manifest.name,
@@ -476,7 +477,7 @@ def _summary(manifest: Manifest) -> dict[str, Any]:
 
 
 def _contents(manifest: Manifest) -> str:
-    """What a backup has, as part of a sentence."""
+    """Describe a backup's size, as in "3 contexts, 40 messages, 2 MiB"."""
     size = bytes_text(manifest.bytes)
     return f"{manifest.contexts:,} contexts, {manifest.messages:,} messages, {size}"
 

@@ -38,11 +38,13 @@ from contextstore import AsyncStore, ContextStoreError, ServerError, Unavailable
 PATH = "/v1/cluster/backup"
 MSGPACK = "application/msgpack"
 NICENESS = 10
-"""The command often runs on the machine of a node, whose requests come first."""
+"""How far a backup lowers its CPU priority. It often shares a machine with a node, whose requests
+come first."""
 
 
 class NodeSource:
-    """A running cluster, through any of its nodes. Methods raise `BackupError`."""
+    """Reads the data for a backup from a running cluster, through any node. Methods raise
+    `BackupError`."""
 
     def __init__(self, client: AsyncStore) -> None:
         self._client = client
@@ -57,7 +59,7 @@ class NodeSource:
             return bytes(await self._client.request("POST", PATH, body, content_type=MSGPACK))
 
     async def note(self, manifest: Manifest) -> None:
-        """Let the cluster record a complete backup."""
+        """Tell the cluster that a backup is complete, so that its status shows the backup."""
         body = {
             "name": manifest.name,
             "started_at_ms": manifest.started_at_ms,
@@ -71,7 +73,8 @@ class NodeSource:
 
 
 class FileSource:
-    """Recovered state databases, by group. `bucket` is the object storage of files."""
+    """Reads the data for a backup from the recovered databases of stopped nodes. `paths` maps each
+    shard to its database, and `bucket` is the object storage with attached files."""
 
     def __init__(self, paths: dict[int, Path], bucket: Destination | None = None) -> None:
         self._bucket = bucket
@@ -99,7 +102,7 @@ def node_errors() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class BackupRequest:
-    """What `backup create` is asked for, whatever the source."""
+    """The options of `backup create`, with one method for each source of data."""
 
     destination_url: str
     name: str | None
@@ -122,6 +125,7 @@ class BackupRequest:
                     if not self.exists_ok or found is None or found.cluster_id != origin.cluster_id:
                         raise
                     manifest = found
+                # The backup is stored by now, so a failure to record it is only a warning.
                 try:
                     await source.note(manifest)
                 except BackupError as error:
@@ -131,7 +135,8 @@ class BackupRequest:
     async def from_directories(
         self, directories: Sequence[Path], archive_file: Path | None, archive_schema: str
     ) -> Manifest:
-        """Back up what these directories have. Raises `BackupError`, and as `open_archive`."""
+        """Back up the data directories of stopped nodes. Raises `BackupError`, or `CannotStart` or
+        `WorkFailed` if the archive cannot be read."""
         destination = open_destination(self.destination_url, os.environ, create=True)
         async with AsyncExitStack() as stack:
             with _directory_errors():
@@ -165,7 +170,8 @@ class BackupRequest:
         is_full: bool,
         warnings: Sequence[str] = (),
     ) -> Manifest:
-        """Save the records of erasures, and run a `Creation`. Raises `BackupError`."""
+        """Save the records of erasures, then write the backup with a progress bar. Raises
+        `BackupError`."""
         with ProgressBar("backup", 100, unit="%", quiet=self.quiet) as bar:
 
             def show(done: Progress) -> None:
@@ -189,7 +195,8 @@ class BackupRequest:
 async def save_erasures_of_directories(
     destination: Destination, directories: Sequence[Path], on_notice: Callable[[str], None]
 ) -> int:
-    """As `save_erasures`, from the data directories of stopped nodes."""
+    """Copy the records of erasures from the data directories of stopped nodes to a backup
+    destination. Returns the number of new records."""
     with (
         _directory_errors(),
         tempfile.TemporaryDirectory() as scratch,

@@ -38,7 +38,7 @@ from context_node.state.shard.loads import ClusterRestore
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8
-"""Maximum number of parts on their way. Each shard gets one at a time."""
+"""Maximum number of restore requests in flight. Each shard gets one request at a time."""
 
 ERASURES_AT_ONCE = 100
 
@@ -54,12 +54,14 @@ async def restore_backup(
     repeats_erasures: bool,
     quiet: bool,
 ) -> tuple[Manifest, bool]:
-    """Restore the backup of this name. Without a name it is the one that the cluster has begun to
-    restore, or else the newest of the only cluster. Returns the backup, and whether the cluster
-    had it already.
+    """Restore the named backup. Returns its manifest, and whether it was already restored.
 
-    `archive` is the file and the schema of an archive with further records of erasures. Raises
-    `BackupError`, `ContextStoreError`, and as `open_archive`."""
+    Without a name, this continues the restore that the cluster has begun, or else takes the newest
+    backup. The destination must then hold the backups of only one cluster.
+
+    `archive` is the URI file and the schema of a Postgres archive with further records of erasures.
+    Raises `BackupError`, `ContextStoreError`, and the errors of `open_archive`.
+    """
     found = await _call(client, "GET")
     manifest = await _choose(destination, name, found)
     backup = restore_id(manifest)
@@ -78,6 +80,7 @@ async def restore_backup(
         raise BackupRefused(error.message) from None
     for warning in manifest.omissions:
         _say(f"Warning: {warning}")
+    # The whole backup is verified first, so that a damaged one leaves the cluster untouched.
     plan = await _checked(destination, manifest, len(found.shards), known, quiet)
     found = await _call(client, "PUT", (backup, plan.policies, True))
     for policy in found.kept_policies:
@@ -88,6 +91,7 @@ async def restore_backup(
         await _send_trail(client, destination, manifest, clusters, len(found.shards))
     with ProgressBar("restore", manifest.messages, unit=" messages", quiet=quiet) as progress:
         await _send_parts(client, plan, found, progress)
+    # Seq 0 stands for a whole context.
     if seqs := [seq for some in plan.erasures.values() for _, seq in some]:
         _say(
             f"Erased {seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages again,"
@@ -111,9 +115,10 @@ async def cancel_restore(client: AsyncStore, *, quiet: bool) -> bool:
 
 
 async def has_backup(url: str, client: AsyncStore) -> bool:
-    """Whether the destination has a finished backup, or the cluster has begun to restore one. A
-    missing folder has none, but a missing bucket is an error, and so are lost manifests. Raises
-    `BackupError`."""
+    """Return whether the destination has a finished backup, or the cluster has begun a restore.
+
+    A missing folder counts as empty. A missing bucket or lost manifests raise `BackupError`.
+    """
     if any(shard.backup for shard in (await _call(client, "GET")).shards):
         return True
     try:
@@ -136,8 +141,8 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
 async def _erasures(
     client: AsyncStore, destination: Destination, archive_file: Path | None, archive_schema: str
 ) -> KnownErasures:
-    """The records of erasures in the destination, in the cluster, and in the archive if one is
-    named. The cluster that a restore fills may be the one that has erased."""
+    """Collect the records of erasures from the destination, the target cluster and the archive, if
+    configured. The target counts because it may be the cluster that erased the data."""
     known, source = KnownErasures(), NodeSource(client)
     manifests = [entry.manifest for entry in await list_entries(destination) if entry.manifest]
     await load_erasures(destination, known, {manifest.cluster_id for manifest in manifests})
@@ -191,6 +196,8 @@ async def _send_parts(
     try:
         async with aclosing(plan.parts()) as parts:
             async for shard, part in parts:
+                # Parts without rows come last and open their shards to clients, so erasures must be
+                # repeated before the first of them.
                 if has_rows and not part.batches:
                     has_rows = False
                     while sending:  # No shard serves before all have their rows.
@@ -198,6 +205,7 @@ async def _send_parts(
                     await _repeat_erasures(client, plan)
                 while shard in sending or len(sending) >= PARTS_AT_ONCE:
                     await wait_for_one()
+                # An interrupted run may have delivered this part already.
                 if found.shards[shard].is_running and part.number > found.shards[shard].parts:
                     sending[shard] = asyncio.create_task(_request(client, "POST", (shard, part)))
                     await asyncio.sleep(0)

@@ -40,12 +40,13 @@ POLL_EVERY_S = 0.5
 """Interval of `status --wait` and `--watch`."""
 
 STUCK_LOOKS = 6
-"""A drain reports why it is stuck after this many looks in a row without a possible step."""
+"""Number of consecutive polls without a possible move after which `drain` gives up and reports the
+reason."""
 
 
 @asynccontextmanager
 async def connected(url: str, key: str | None) -> AsyncIterator[AdminClient]:
-    """A client of the admin API. Its errors become `WorkFailed`."""
+    """Open a client of the admin API, and convert its errors to `WorkFailed`."""
     try:
         async with AdminClient(url, key or own_key(url), tls=TlsOptions(trusted(url))) as admin:
             yield admin
@@ -279,14 +280,15 @@ async def status(
 
 
 async def wait_until_healthy(admin: AdminClient, timeout_s: float) -> None:
-    """Wait until every node is ready and every shard has all its replicas. Prints the first
-    sentence of the state when it changes. Exits with code 1 after `timeout_s`."""
+    """Wait until every node is ready and every shard has all its replicas. Prints a one-line status
+    whenever it changes. Exits with code 1 after `timeout_s`."""
     until, said = asyncio.get_running_loop().time() + timeout_s, ""
     while True:
         try:
             view = await admin.get_cluster()
             is_done, sentence = is_healthy(view), headline(view)
         except AdminError as error:
+            # Waiting does not help if the key is rejected.
             if error.status in (401, 403):
                 raise
             # The node may be starting.
@@ -565,6 +567,7 @@ async def reset_clock(admin: AdminClient, yes: bool) -> None:
         click.confirm(f"Is it {time.strftime('%Y-%m-%d %H:%M %Z')} now?", abort=True, err=True)
     total = 0
     for shard in tqdm(view.shards, unit="shard", desc="resetting", disable=None, leave=False):
+        # Each call resets a limited number of contexts.
         while count := await admin.reset_clock(shard.shard, time.time_ns() // 1_000_000):
             total += count
     click.echo(f"All shards have the present time. Contexts that had a later one: {total:,}.")
@@ -593,5 +596,5 @@ async def transfer(admin: AdminClient, shard: int, node: str) -> None:
 
 
 def find_node_number(node: str, view: ClusterView) -> int | None:
-    """The number of the node with this name or number, or None."""
+    """Look up a node by its name or number, and return its number. None if it is unknown."""
     return next((each.number for each in view.nodes if node in (each.name, str(each.number))), None)

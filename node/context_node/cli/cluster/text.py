@@ -23,7 +23,8 @@ SHARD_COLUMNS = ("SHARD", "LEADER", "VOTERS", "LEARNERS", "TERM", "APPLIED", "LA
 
 
 SHARDS_MAX = 10
-"""Number of shards listed without `--shards`. Often they all lack the same node."""
+"""Maximum number of unhealthy shards listed without `--shards`. A longer list adds little, because
+one failed node usually explains them all."""
 
 MARKS = {
     "UNREACHABLE": "the node cannot be reached",
@@ -39,13 +40,12 @@ MARKS = {
     "!": "this replica is unreachable or behind",
     "(changing)": "the replicas of the shard are being changed",
 }
-"""What the marks in the tables mean."""
+"""The legend for the labels and symbols in the status tables."""
 
 
 def status_text(view: ClusterView, url: str, with_shards: bool = False) -> str:
-    """The state of the cluster in one sentence, the reasons, where to read on, its outside services
-    and its nodes, and the shards that need attention. `with_shards` includes all shards. `url` is
-    that of a node."""
+    """Format the output of `cluster status`: a summary, runbook links, services, nodes and
+    unhealthy shards. `with_shards` lists all shards. The links point to the node at `url`."""
     tables = table([NODE_COLUMNS, *map(_node_row, view.nodes)])
     shown = [shard for shard in view.shards if with_shards or needs_attention(shard)]
     listed = shown if with_shards else shown[:SHARDS_MAX]
@@ -98,7 +98,7 @@ def _summary(view: ClusterView) -> list[str]:
 
 
 def backup_line(view: ClusterView) -> str:
-    """The newest complete backup, in one line."""
+    """Describe the newest complete backup in one line."""
     last = view.last_backup
     if last is None:
         return "last backup: none"
@@ -106,7 +106,7 @@ def backup_line(view: ClusterView) -> str:
 
 
 def service_lines(view: ClusterView) -> list[str]:
-    """One line for each outside service, with its state on all nodes together."""
+    """Return a status line for each external service, such as the archive, across all nodes."""
     lines = []
     for service in OutsideService:
         if (found := view.services.get(service)) is None:
@@ -167,7 +167,7 @@ def _archive_cell(node: NodeView) -> str:
 
 
 def age_text(seconds: float) -> str:
-    """A duration as text, in one unit."""
+    """Format a duration in a single unit, such as "45 s" or "3 h"."""
     if seconds < 10:
         return f"{seconds:.1f} s"
     if seconds < 120:
@@ -211,7 +211,8 @@ def _shard_row(shard: ShardView, view: ClusterView) -> tuple[str, ...]:
 
 
 def shard_name(number: int, view: ClusterView) -> str:
-    """The number of a shard, or `system` for the system group."""
+    """Return a shard's display name: its number, or `system` for the shard with the cluster's
+    metadata."""
     return (
         SYSTEM_NAME
         if any(one.shard == number and one.is_system for one in view.shards)
@@ -220,7 +221,8 @@ def shard_name(number: int, view: ClusterView) -> str:
 
 
 def comparison_text(found: Sequence[ShardComparison], view: ClusterView) -> str:
-    """A table with one line for each shard. `?` marks a replica that did not respond."""
+    """Format the output of `cluster compare`, one row for each shard. `?` marks a replica that did
+    not respond."""
     return "\n".join(
         table(
             [

@@ -173,7 +173,8 @@ def _opened(file: str, roles: Mapping[str, str]) -> Iterator[ConversationFile]:
 
 
 def _finish(report: ImportReport, failure: str) -> None:
-    """List what was interpreted or left out. Raises `WorkFailed` if conversations failed."""
+    """Print how the import interpreted the file and what it left out. Raises `WorkFailed` if any
+    conversation failed."""
     for what, number in sorted(report.notes.items()):
         click.echo(f"{what}: {number:,}", err=True)
     for what, number in report.left_out.most_common():

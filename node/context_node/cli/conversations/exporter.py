@@ -48,7 +48,7 @@ class ExportReport:
 
 @dataclass(frozen=True, slots=True)
 class Exported:
-    """The complete line of one context, ready to be copied to the output."""
+    """One context as a line of JSON in a temporary file, ready to be copied to the output."""
 
     line: IO[bytes]
     messages: int
@@ -85,14 +85,15 @@ class Exporter:
         return self.report
 
     async def _all(self) -> AsyncIterator[dict[str, Any]]:
-        """All active contexts. Only a list of all statuses has LangGraph's checkpoints."""
+        """Yield all active contexts. The filter runs here, because the API lists LangGraph's
+        checkpoints only with `status=any`."""
         async for view in list_contexts(self._client, status="any"):
             if view["status"] == "active":
                 yield view
 
     async def _selected(self, selector: Mapping[str, str]) -> AsyncIterator[dict[str, Any]]:
-        """Views that have only the id. Contexts are then read one by one, so that each can be
-        retried."""
+        """Yield `{"id": …}` for each context that matches the selector. The contexts are downloaded
+        separately, so that each can be retried."""
 
         async def read(chunks: AsyncIterator[bytes]) -> set[str]:
             return {msgspec.json.decode(line)["id"] async for line in lines(chunks)}
@@ -123,7 +124,7 @@ class Exporter:
     async def _fetch(self, view: dict[str, Any]) -> Exported:
         """Fetch the line of one context into a temporary file, so that a lost connection leaves no
         partial line in the output."""
-        # A list has neither instructions nor tools.
+        # The list of contexts omits instructions and tools, so the context is read again.
         view = await self._client.request("GET", context_path(view["id"]))
         fields = exported_fields(view)
         if "ref" in fields.get("policy", ()):
@@ -137,6 +138,7 @@ async def _spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Export
     """Write a context's `fields` and the messages in `chunks` to a temporary file, as one line."""
     with ExitStack() as on_error:
         file = on_error.enter_context(tempfile.SpooledTemporaryFile(max_size=SPOOL_BYTES))
+        # The closing brace is cut off, so that the messages can be streamed into the same object.
         file.write(msgspec.json.encode(fields)[:-1] + b',"messages":[')
         count = 0
         async for message in lines(chunks):

@@ -38,8 +38,8 @@ PROBLEMS_SHOWN_MAX = 50
 
 @dataclass(frozen=True, slots=True)
 class ImportOptions:
-    """`prefix` is added before each id. `model` and `budget` override those in the file.
-    `batch` is the maximum number of messages in one append."""
+    """The options of an import. `prefix` is added before each id, `model` and `budget` override the
+    file's values, and `batch` is the maximum number of messages in one append."""
 
     prefix: str = ""
     model: str | None = None
@@ -47,23 +47,23 @@ class ImportOptions:
     concurrency: int = 8
     batch: int = 100
     trusts_policies: bool = False
-    """See `ImportedPolicies`."""
+    """Whether to also create the file's policies that send messages to a model or a webhook."""
     keeps_order: bool = False
     """Whether to accept a conversation whose times go backwards."""
 
 
 @dataclass(slots=True)
 class ImportReport:
-    """The counts of a run. `present` is the number of messages that already existed."""
+    """Counts what an import has done. `present` is the number of messages that already existed."""
 
     contexts: int = 0
     appended: int = 0
     present: int = 0
     failed: int = 0
     left_out: Counter[str] = field(default_factory=Counter)
-    """What the file has and the contexts do not, counted by a plural noun."""
+    """Counts the content that was not imported, by a description for the user."""
     notes: Counter[str] = field(default_factory=Counter)
-    """How the file was interpreted, counted by a plural noun."""
+    """Counts the decisions made while reading the file, by a description for the user."""
 
 
 class ImportFailed(Exception):
@@ -121,6 +121,7 @@ class Importer:
             self.report.notes["Contexts with more messages than the file, which stay"] += 1
             done = len(messages)
         self.report.present += done
+        # Appends continue the active branch, so it must end at the last imported message.
         if done < len(messages) and head_seq != done:
             await self._switch(path, done, done)
         for first, bodies in batches(messages, done, self._options.batch):
@@ -143,8 +144,8 @@ class Importer:
                 raise
 
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
-        """Create the context, or configure it if it has the same conversation. Returns its number
-        of messages, and its head."""
+        """Create the context, or update its settings if it already holds this conversation. Returns
+        its number of messages, and the last seq of its active branch."""
         config = dict(conversation.config)
         if self._options.model is not None:
             config["model"] = self._options.model
@@ -174,9 +175,11 @@ class Importer:
         return int(found["last_seq"]), int(found["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
-        """Compare the context's first messages with these, except tombstones. If the last one
-        differs, nothing can follow it: raises `ImportFailed`. Others have been edited, and are
-        counted."""
+        """Check that an existing context begins with the file's `messages`, ignoring erased ones.
+
+        Raises `ImportFailed` if the last compared message differs, because the file's further
+        messages would not follow from it. Earlier differences are taken as edits, and only counted.
+        """
         different: list[int] = []
         last = 0
         after: int | None = 0
@@ -225,8 +228,8 @@ class Importer:
 async def dry_run(
     file: ConversationFile, progress: ProgressBar, keeps_order: bool = False
 ) -> ImportReport:
-    """The report of an import into an empty store. It asks no node, so sizes and settings are not
-    checked."""
+    """Report what an import into an empty store would do. No node is contacted, so sizes and
+    settings are not checked."""
     report = ImportReport()
     async for entry in _entries(file, keeps_order):
         if (conversation := entry.conversation) is None:
@@ -259,7 +262,8 @@ def _check_same_user(stored: dict[str, Any], config: dict[str, Any]) -> None:
 
 
 def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
-    """A fork's source gets the prefix too, so that an erasure there lists the fork."""
+    """Add `prefix` to a conversation's id. If it is a fork, the id of its source gets the prefix
+    too, so that an erasure in the source still lists the fork."""
     config, metadata = conversation.config, conversation.config.get("metadata")
     if isinstance(metadata, dict) and isinstance(source := metadata.get(FORKED_FROM), str):
         config = {**config, "metadata": {**metadata, FORKED_FROM: prefix + source}}

@@ -20,7 +20,8 @@ FIELDS = (
     *("strategy", "config", "token_budget", "trigger_ratio", "target_ratio", "tokenizer"),
     *("instructions", "tools", "retention", "recall"),
 )
-"""Without `default`, which would change the other contexts of the importing cluster."""
+"""The policy fields that are exported and imported. `default` is left out, because it would affect
+other contexts in the importing cluster."""
 
 
 class PolicyMissing(Exception):
@@ -28,7 +29,8 @@ class PolicyMissing(Exception):
 
 
 class ExportedPolicies:
-    """Reads each policy once. `say` gets a sentence for each that the export lacks."""
+    """Fetches and caches the named policies for an export. `say` is called with a warning for each
+    policy that cannot be exported."""
 
     def __init__(self, client: AsyncStore, say: Callable[[str], None]) -> None:
         self._client = client
@@ -37,7 +39,7 @@ class ExportedPolicies:
         self._fields: dict[str, dict[str, Any]] = {}
 
     async def fields(self, name: str) -> dict[str, Any]:
-        """The fields of a line whose context refers to this policy."""
+        """Return the fields to add to an exported context that uses the policy `name`."""
         async with self._lock:
             if name not in self._fields:
                 self._fields[name] = await self._read(name)
@@ -56,8 +58,8 @@ class ExportedPolicies:
 
 
 class ImportedPolicies:
-    """Creates the policies that the cluster lacks. With `is_trusted`, also those that make nodes
-    call an endpoint. `say` gets a sentence for each."""
+    """Creates the named policies that an import needs, and reports each through `say`. Policies
+    that call a model or a webhook are created only with `is_trusted`."""
 
     def __init__(self, client: AsyncStore, say: Callable[[str], None], *, is_trusted: bool) -> None:
         self._client = client
@@ -67,7 +69,7 @@ class ImportedPolicies:
         self._present: set[str] = set()
 
     async def ensure(self, name: str, settings: dict[str, Any] | None) -> None:
-        """Raises `PolicyMissing`, and the errors of the client."""
+        """Create the policy unless the cluster has it. Raises `PolicyMissing` or a client error."""
         async with self._lock:
             if name not in self._present and await _find(self._client, name) is None:
                 await self._create(name, settings)
@@ -81,6 +83,7 @@ class ImportedPolicies:
             strategy = parse_strategy(str(settings.get("strategy")), settings.get("config") or {})
         except (InvalidPolicy, AttributeError, TypeError) as error:
             raise PolicyMissing(f"{missing}, and its settings are invalid: {error}") from error
+        # Otherwise a file from a stranger could make the nodes send conversations to any URL.
         if strategy.compactor is not None and not self._is_trusted:
             raise PolicyMissing(
                 f"{missing}, which gives messages to another program. Check `named_policy` in the"

@@ -58,7 +58,8 @@ def with_client(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 @asynccontextmanager
 async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
-    """As `open_client`. An error of the client that leaves the block becomes `WorkFailed`."""
+    """Open a client of the node at `url`, and convert its uncaught errors to `WorkFailed`. Raises
+    `CannotStart` if no node responds."""
     try:
         async with open_client(url, key) as client:
             yield client
@@ -68,7 +69,7 @@ async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
 
 @asynccontextmanager
 async def open_client(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
-    """A client of the node at `url`. Raises `CannotStart` if no node responds."""
+    """Open a client of the node at `url`. Raises `CannotStart` if no node responds."""
     secret_key = None if key else own_key(url)
     connector = aiohttp.TCPConnector(limit=0, ssl=trusted(url))
     async with aiohttp.ClientSession(connector=connector) as http:
@@ -90,7 +91,8 @@ async def open_client(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
 
 
 def reason(error: Exception) -> str:
-    """An error as text. The client's advice is for programs, so the node's message replaces it."""
+    """Describe an error for the command line. This uses the node's own message, because the advice
+    that the Python client adds is meant for programmers."""
     if not isinstance(error, ContextStoreError) or not error.code:
         return str(error)
     message = error.server_message
@@ -108,7 +110,7 @@ def context_path(context_id: str) -> str:
 
 
 async def find_context(client: AsyncStore, context_id: str) -> dict[str, Any] | None:
-    """A context as the API shows it, or None if there is none."""
+    """Fetch a context's JSON description, or None if the context does not exist."""
     try:
         return dict(await client.request("GET", context_path(context_id)))
     except NotFound:

@@ -1,4 +1,4 @@
-"""Works on many contexts, a limited number at a time."""
+"""Helpers that process many items with limited concurrency."""
 
 import asyncio
 from collections import deque

@@ -32,8 +32,8 @@ quiet_option = click.option("--quiet", is_flag=True, help="Show no progress.")
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add `--url` and `--key` to a command. Without them it calls the node on this machine, with
-    the key of its cluster secret."""
+    """Add `--url` and `--key` to a command. By default the command calls the local node, with an
+    API key derived from the cluster secret."""
     key = click.option(
         "--key",
         envvar="CONTEXTSTORE_API_KEY",
@@ -76,7 +76,8 @@ def concurrency_option(what: str, *, default: int, most: int) -> Decorator:
 
 
 def where_option(help: str = "Only contexts with this metadata field.") -> Decorator:
-    """Add `--where`. The command receives `metadata`, the values by key."""
+    """Add the repeatable option `--where KEY=VALUE`, which the command receives as the dict
+    `metadata`."""
     return click.option(
         "--where",
         "--metadata",
@@ -101,7 +102,7 @@ def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def metadata_query(metadata: dict[str, str]) -> dict[str, str]:
-    """The parameters of a URL that select contexts by the values of `--where`."""
+    """Convert the values of `--where` to query parameters."""
     return {f"metadata.{name}": value for name, value in metadata.items()}
 
 
@@ -155,8 +156,8 @@ def own_url() -> str:
 
 
 def own_key(url: str) -> str | None:
-    """The API key that belongs to the cluster secret of this machine's node. None if `url` is
-    another machine, or without a secret. Raises `CannotStart` if the secret is not readable."""
+    """Derive an API key from the local node's cluster secret. Returns None if `url` is remote or no
+    secret is configured. Raises `CannotStart` if the secret cannot be read."""
     file = os.environ.get("CONTEXTSTORE_CLUSTER_SECRET_FILE")
     given = os.environ.get("CONTEXTSTORE_CLUSTER_SECRET", "")
     if not (file or given) or not _is_here(url):
@@ -168,8 +169,11 @@ def own_key(url: str) -> str | None:
 
 
 def trusted(url: str) -> ssl.SSLContext:
-    """Trusts the node at `url` if it is this machine's. Otherwise trusts the authorities that
-    `CONTEXTSTORE_CA_CERT` has as PEM text, or else those of the system. Raises `CannotStart`."""
+    """Return the TLS context for connecting to `url`. Raises `CannotStart`.
+
+    A local node is verified by its own certificate. Other nodes are verified by the PEM text in
+    `CONTEXTSTORE_CA_CERT`, or else by the system's certificate authorities.
+    """
     authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
     try:
         return own_tls(url) or ssl.create_default_context(cadata=authorities or None)
@@ -180,8 +184,8 @@ def trusted(url: str) -> ssl.SSLContext:
 
 
 def own_tls(url: str) -> ssl.SSLContext | None:
-    """Trusts exactly the certificate of this machine's node, whose name is never 127.0.0.1. None if
-    `url` is another machine, or without a certificate."""
+    """Return a TLS context that trusts only the local node's certificate. None if `url` is remote
+    or no certificate is configured."""
     file = os.environ.get("CONTEXTSTORE_TLS_CERT_FILE")
     if not file or not _is_here(url):
         return None
@@ -189,6 +193,7 @@ def own_tls(url: str) -> ssl.SSLContext | None:
         context = ssl.create_default_context(cafile=file)
     except OSError as error:
         raise CannotStart(f"The certificate {file} cannot be read: {error}.") from error
+    # The certificate is never issued for 127.0.0.1, and is trusted without its issuer.
     context.check_hostname = False
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     return context

@@ -8,12 +8,12 @@ from typing import Self
 from tqdm import tqdm  # type: ignore[import-untyped]
 
 LINE_EVERY_S = 5.0
-"""Minimum interval between lines without a terminal."""
+"""Minimum interval between progress lines when the output is not a terminal."""
 
 
 class ProgressBar:
-    """The progress towards `total` (None if unknown). The unit of bytes is `B`. A context
-    manager."""
+    """A context manager that shows progress towards `total`, which is None if unknown. Pass
+    `unit="B"` to count bytes."""
 
     def __init__(self, what: str, total: int | None, *, unit: str, quiet: bool) -> None:
         self._what = what
@@ -42,7 +42,7 @@ class ProgressBar:
             self._bar.close()
 
     def reached(self, done: int, text: str) -> None:
-        """Show that `done` of the total is reached, followed by `text`."""
+        """Set the progress to `done`, and show `text` next to it."""
         advance, self._done = done - self._done, done
         if self._bar is not None:
             self._bar.set_postfix_str(text, refresh=False)

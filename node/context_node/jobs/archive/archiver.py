@@ -1,9 +1,12 @@
-"""Decides when the shards that this node leads are copied to the archive.
+"""Decides when the shards that this node leads are copied to the Postgres archive.
 
-A batch is committed in Postgres, then its archive positions go through the shard's own log
-(`NoteArchived`). A new leader therefore continues right after the confirmed messages. Rows that an
-old leader wrote beyond them are left unchanged. A problem of the archive delays copies, never
-writes; a problem of one shard delays only that shard.
+The archiver works in rounds. In each round, every shard gets a *turn*: a task that copies a few
+batches. After Postgres has committed a batch, the progress is recorded in the shard's Raft log
+(`NoteArchived`), so a new leader continues right after the confirmed messages. Rows that an old
+leader wrote beyond them are left unchanged.
+
+A failing archive delays only the copying, never a client's write. A problem with one shard delays
+only that shard.
 """
 
 import asyncio
@@ -32,43 +35,43 @@ logger = logging.getLogger("contextstore.archive")
 BACKOFF = Backoff(first_s=0.5, max_s=60.0)
 
 SPREAD, SPREAD_MAX_S = 0.8, 5.0
-"""The turns of a round start within this share of the flush interval, or of `SPREAD_MAX_S` if that
-is shorter."""
+"""The shards' copy tasks start at staggered times, across the fraction `SPREAD` of the flush
+interval. A longer interval counts as `SPREAD_MAX_S`."""
 
 BATCHES_AT_ONCE = 4
-"""Maximum number of batches in a shard's turn. If more is pending after them, the next round begins
-at once, for all shards and without spreading their turns."""
+"""Maximum number of batches that a shard copies in one round. If more is pending, the next round
+begins at once for all shards."""
 
 CAUSES_OF_ONE_SHARD = frozenset({"differs", "fenced"})
-"""Causes of errors that concern the rows of one shard. Neither a new connection nor a pause of the
-whole node would help."""
+"""The error causes that affect only one shard's rows, so that reconnecting or pausing all shards
+would not help."""
 
 LOGGED_MAX = 100
-"""Maximum number of different messages to remember as logged. Postgres may put numbers into its
-messages."""
+"""Maximum number of error texts remembered to avoid logging duplicates. Postgres may put numbers
+into its errors, so there can be any number of different texts."""
 
 COUNT_EVERY_S = 1.0
-"""Interval between counts of the backlog during a pause after a failure."""
+"""How often the backlog is recounted while the archiver backs off after a failure."""
 
 PING_S = 10.0
 """After this long without a batch the archiver pings Postgres, so that an outage or a changed
 password is noticed before the next write."""
 
 LATE_ENDS_SHARE = 0.75
-"""The archive stops being late at this share of `lag_warn_bytes`, so that a backlog near the limit
-does not repeat the warning."""
+"""The warning about archive lag ends when the backlog falls to this fraction of `lag_warn_bytes`,
+so that a backlog near the limit does not repeat the warning."""
 
 
 @dataclass(slots=True)
 class _Retry:
-    """The next attempt for a shard whose turn failed while Postgres worked."""
+    """The scheduled retry for a shard whose copying failed although Postgres was reachable."""
 
     again_at: float
-    """Loop time of the attempt."""
+    """When to retry, on the event loop's clock."""
     number: int
-    """Number of retries before it."""
+    """Number of earlier retries, which determines the backoff."""
     reason: str
-    """The logged message."""
+    """The text of the error that caused the retry."""
 
 
 class Archiver:
@@ -97,8 +100,8 @@ class Archiver:
         self._cluster_id, self._now_ms, self._jitter = cluster_id, now_ms, jitter
         self._led: dict[int, LedShard] = {}
         self._turns: dict[int, asyncio.Task[TurnResult]] = {}
-        """Turns in progress, by shard. One that waits for Postgres does not delay the next turns of
-        the others."""
+        """The running copy task of each shard. A task that waits for Postgres does not delay the
+        other shards."""
         self._retries: dict[int, _Retry] = {}
         self._free = asyncio.Semaphore(options.shards_at_once)
         self._loop = asyncio.get_running_loop()
@@ -107,13 +110,13 @@ class Archiver:
         self._is_open = False
         self._has_more = False
         self._logged: set[str] = set()
-        """Messages that the log already has. They are not repeated while the problem lasts, even if
-        shards have different ones."""
+        """Error texts that were already logged. Each is logged once while its problem lasts."""
         self._failures = 0
         self._retry_at = self._ping_at = 0.0
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Count an event of a shard. Cheap, because it is called for every message."""
+        """Update a shard's backlog after a change to a context. This must be cheap, because it runs
+        for every message."""
         led = self._led.get(replica.shard)
         if led is None:
             return
@@ -126,17 +129,18 @@ class Archiver:
 
     @property
     def lag_messages(self) -> int:
-        """Number of pending messages in the shards that this node leads."""
+        """Number of messages not archived yet, in the shards that this node leads."""
         return sum(backlog.messages for backlog in self._backlogs())
 
     @property
     def lag_bytes(self) -> int:
-        """Bytes of the pending messages."""
+        """Size in bytes of the messages that are not archived yet."""
         return sum(backlog.bytes for backlog in self._backlogs())
 
     @property
     def lag_s(self) -> float:
-        """Age in seconds of the oldest pending message, also if another leader accepted it."""
+        """Age in seconds of the oldest unarchived message, even if an earlier leader accepted
+        it."""
         oldest = min(
             (since for backlog in self._backlogs() if (since := backlog.oldest_ms) is not None),
             default=None,
@@ -145,7 +149,8 @@ class Archiver:
 
     @property
     def lost_contexts(self) -> int:
-        """Number of contexts of which the archive lost trimmed messages."""
+        """Number of contexts with messages that the archive has lost and the nodes no longer
+        store."""
         return sum(len(led.lost) for led in self._led.values())
 
     def _backlogs(self) -> Iterator[Backlog]:
@@ -156,7 +161,7 @@ class Archiver:
                 yield led.reported_backlog
 
     def lag(self) -> ArchiveView:
-        """The backlog, for administrators."""
+        """Report how far the archive is behind, for the cluster's status."""
         return ArchiveView(
             self.counters.is_late, self.lag_messages, self.lag_bytes, round(self.lag_s, 3)
         )
@@ -164,7 +169,7 @@ class Archiver:
     # --- the loop -----------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Copy until cancelled."""
+        """Copy new messages to the archive until cancelled."""
         try:
             while True:
                 began = self._loop.time()
@@ -179,7 +184,7 @@ class Archiver:
             await self._archive.close()
 
     async def _wait(self, until: float) -> None:
-        """Wait for the next round. A long flush interval does not delay the pings."""
+        """Sleep until the next round of copying, and ping Postgres regularly during a long wait."""
         while until - self._loop.time() > PING_S:
             await asyncio.sleep(PING_S)
             if await self._has_new_uri():
@@ -188,7 +193,8 @@ class Archiver:
         await asyncio.sleep(max(0.0, until - self._loop.time()))
 
     async def _has_new_uri(self) -> bool:
-        """Whether the file with the URI has changed. The next round then connects at once."""
+        """Return whether the file with the Postgres URI has changed. If so, cancel the running
+        copies and have the next round reconnect at once."""
         if has_changed := self._secret.has_changed():
             await self._end_turns()
             self._is_open, self._retry_at = False, 0.0
@@ -222,14 +228,15 @@ class Archiver:
         self._turns.clear()
 
     async def _round(self) -> bool:
-        """Give a turn to every shard that this node leads and that is not in one. Returns whether
-        the next round should begin at once.
+        """Start a copy task for each idle shard that this node leads, and collect the finished
+        tasks. Returns whether the next round should begin at once.
 
-        Raises the error of a turn if no turn wrote anything and the error does not concern only its
-        shard.
+        Raises a task's error if it may affect all shards and no task wrote anything.
         """
         led = await self._find_led()
         await self._has_new_uri()
+        # The backoff is slept in short steps, so that the backlog is still counted during an
+        # outage.
         if (left_s := self._retry_at - self._loop.time()) > 0:
             await asyncio.sleep(min(left_s, COUNT_EVERY_S))
             return True
@@ -264,10 +271,12 @@ class Archiver:
         return any(turn.has_more for turn in ended.values())
 
     def _note_success(self) -> None:
-        """Postgres works, so only lost messages or the lag make the archive unhealthy."""
+        """Update the archive's health after a round without errors. Lost messages or a large
+        backlog still make it unhealthy."""
         if self.health.view.cause not in ("", "hole", "late"):
             logger.info("the archive is connected", extra={"event": "archive_connected"})
-        # Before `late`: the messages of these contexts stay pending until the rows are restored.
+        # This is checked before the lag, which it can cause: the messages of these contexts stay
+        # pending until the rows are restored.
         if lost := self.lost_contexts:
             self.health.set_failing(
                 "hole",
@@ -322,8 +331,8 @@ class Archiver:
             self._retries[shard] = _Retry(again_at, number, str(error))
 
     async def _find_led(self) -> dict[int, Replica]:
-        """The shards that this node leads, with their backlogs counted. This does not need
-        Postgres, because the backlog fills the disks while Postgres is down."""
+        """Return the shards that this node leads, and scan new ones for their backlog. This works
+        without Postgres, because the backlog matters most while Postgres is down."""
         # Until a new leader has applied an entry of its own term, it may not know which archive its
         # shard uses.
         led = {
@@ -405,8 +414,8 @@ class Archiver:
 
 
 def as_archive_error(error: BaseException) -> ArchiveError:
-    """Convert any error of a turn. Unexpected errors are logged; the node continues, because it
-    never depends on the archive."""
+    """Convert any error from copying to an `ArchiveError`. Unexpected errors are logged, and the
+    node keeps running because it never depends on the archive."""
     if isinstance(error, ArchiveError):
         return error
     log_unexpected(logger, "the archiver", error)

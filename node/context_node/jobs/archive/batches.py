@@ -1,15 +1,14 @@
-"""What the archive lacks of a shard: the backlog, and the next batch of it.
+"""Tracks the messages of a shard that are not archived yet, and groups them into batches.
 
-A batch has the next messages of a shard's contexts, and the archive positions to record once
-Postgres has committed them. A context's messages are in order of seq and begin right after those
-that the archive has. Positions cover, and trim, only messages of this batch or of earlier ones
-(H6).
+A batch has the next messages of several contexts, and the progress to record once Postgres has
+committed them. Each context's messages are ordered by seq and begin right after the archived ones.
+Only messages of this or an earlier batch are recorded as archived or *trimmed*, which means deleted
+from the nodes (H6).
 
-The backlog has the messages that are not archived yet, by context. Counting appended messages costs
-a look-up and two additions; totals are kept, not summed. A new leader finds the backlog from
-replicated state alone, so the age of the oldest message survives a change of leader. It estimates
-the bytes of each context from the first messages, because reading all of them would load the disk
-as much as copying them.
+The backlog keeps running totals, so counting an append is cheap. A new leader rebuilds the backlog
+from replicated state alone, so the age of the oldest message survives a change of leader. It
+estimates each context's size from the first messages, because reading them all would cost as much
+as copying them.
 """
 
 import asyncio
@@ -43,21 +42,21 @@ from context_node.state.shard.context import (
 from context_node.storage.databases.rows import ContextRow
 
 TRIMMED_AT_ONCE = 2_000
-"""Maximum number of messages that one batch trims. A lower `tail_keep` can affect millions, and
-other requests wait while they are removed."""
+"""Maximum number of archived messages that one batch deletes from the nodes. Lowering `tail_keep`
+can affect millions, and other requests wait during the deletion."""
 
 SAMPLED = 4
-"""Number of pending messages of a context that are read to estimate the size of all."""
+"""Number of a context's unarchived messages that are read to estimate their total size."""
 
 NOTHING = (0, 0, 0)
 
 
 class Backlog:
-    """Iterates over the ids of the contexts to copy, in the order of their turns. `messages` and
-    `bytes` are totals.
+    """The queue of a shard's contexts that wait to be archived. Iterating yields their ids, and
+    `messages` and `bytes` are the pending totals.
 
-    `is_behind(meta, archive_epoch)` decides whether a context is to be copied. It may be without a
-    pending message: its configuration has changed, or it has messages to trim.
+    `is_behind(meta, archive_epoch)` decides whether a context belongs in the queue. It can do so
+    without new messages, if its settings have changed or archived messages are due for deletion.
     """
 
     def __init__(
@@ -67,9 +66,11 @@ class Backlog:
         self._now_ms = now_ms
         self._is_behind = is_behind
         self._waiting: dict[str, tuple[int, int, int]] = {}
-        """By context: arrival of the oldest pending message (Unix ms), messages, bytes."""
+        """For each context id: the arrival time of its oldest unarchived message (Unix ms), the
+        number of such messages, and their size in bytes."""
         self._sealing: dict[str, int] = {}
-        """By context: when an open message times out (Unix ms), behind which others wait."""
+        """For each context id: when its unfinished streaming message times out (Unix ms). Later
+        messages wait for that before they are archived as rows."""
 
     def __iter__(self) -> Iterator[str]:
         for context_id in [
@@ -80,8 +81,8 @@ class Backlog:
         return iter(self._waiting)
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Count messages that were just appended. Without any, something else of the context has
-        changed. `grown`: the first one replaces a message, which may be counted already."""
+        """Queue a context and count its new messages. `bodies` is empty for other changes. `grown`
+        means that the first body updates a streaming message, which may be counted already."""
         since, messages, size = self._waiting.get(context_id, NOTHING)
         if grown and messages:
             bodies = bodies[1:]
@@ -93,7 +94,7 @@ class Backlog:
         self.bytes += more
 
     def drop(self, context_id: str) -> None:
-        """Remove a context: nothing of it is pending."""
+        """Remove a context from the queue, and subtract its messages from the totals."""
         _, messages, size = self._waiting.pop(context_id, (0, 0, 0))
         self.messages -= messages
         self.bytes -= size
@@ -107,9 +108,8 @@ class Backlog:
         )
 
     def copied(self, replica: Replica, context: Context | None, context_id: str, size: int) -> None:
-        """Count `size` bytes of a context as archived, after its position was applied. If more is
-        pending, the context goes to the end of the queue, so that a long history delays no other.
-        """
+        """Subtract `size` newly archived bytes from a context's backlog. If more is pending, the
+        context moves to the end of the queue, so that a long history does not delay others."""
         _, _, before = self._waiting.get(context_id, (0, 0, 0))
         self.drop(context_id)
         if context is not None and (at_ms := context.meta.seals_at_ms) is not None:
@@ -128,7 +128,7 @@ class Backlog:
         )
 
     def add_found(self, replica: Replica, stored: Context | ContextRow) -> None:
-        """Add a context, from memory or from the database, if it is to be copied."""
+        """Queue a context that a scan of the shard has found, if it needs archiving."""
         meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
         if meta.seals_at_ms is not None:
             self._sealing[stored.id] = meta.seals_at_ms
@@ -147,7 +147,7 @@ class Backlog:
     def _put(
         self, context_id: str, meta: ContextMeta, first: list[BodyRow], count: int, size: int
     ) -> None:
-        # Imported messages are older than their context.
+        # Imported messages keep their old times, which must not count as lag.
         since = max(_inserted_ms(first[0][1]), meta.created_at_ms) if first else self._now_ms()
         self._waiting[context_id] = since, count, size
         self.messages += count
@@ -167,7 +167,8 @@ class BatchLimits:
     """Number of the newest messages of a context that stay on the nodes; None keeps all."""
 
     def is_behind(self, meta: ContextMeta, archive_epoch: int) -> bool:
-        """Whether the archive lacks something of a context, or the context has messages to trim."""
+        """Return whether a context has changes to archive, or archived messages to delete from the
+        nodes."""
         return (
             meta.archive.epoch != archive_epoch
             or meta.archive.seq < meta.sealed_seq
@@ -176,7 +177,7 @@ class BatchLimits:
         )
 
     def trim_to(self, meta: ContextMeta, archived_seq: int) -> int:
-        """The last seq that may be trimmed once the archive has the messages up to
+        """Return the last seq that the nodes may delete once the archive has all messages up to
         `archived_seq`."""
         keep = self.tail_keep
         return (
@@ -187,30 +188,30 @@ class BatchLimits:
 
 
 class ContextFiles(NamedTuple):
-    """The files of a context at the time of a batch."""
+    """The files that a context had when its batch was built."""
 
     key: tuple[str, int]
-    """(id, incarnation)."""
+    """The context's id and incarnation, which tells apart contexts that reused an id."""
     changes: int
-    """`SideRows.file_changes`."""
+    """A counter of changes to the context's files, which shows whether to copy them again."""
     sizes: dict[bytes, int]
-    """In bytes, by digest."""
+    """The size of each file in bytes, by its digest."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """Rows for the archive, and the positions to record once they are committed."""
+    """The rows to write to Postgres in one transaction, and the progress to record afterwards."""
 
     messages: list[ArchivedMessage] = field(default_factory=list)
     contexts: list[ArchivedContext] = field(default_factory=list)
     files: list[ContextFiles] = field(default_factory=list)
-    """Of those contexts that have ever had one."""
+    """The current files of each context in the batch that has ever had a file."""
     positions: list[Archived] = field(default_factory=list)
     sizes: dict[str, int] = field(default_factory=dict)
-    """Bytes of messages, by context."""
+    """The size in bytes of the batch's messages, by context id."""
     bytes: int = 0
     trimmed: int = 0
-    """Number of messages that the positions trim."""
+    """Number of messages that the nodes delete once this batch is recorded."""
 
     def is_full(self, limits: BatchLimits) -> bool:
         """Whether the batch takes no more messages."""
@@ -224,10 +225,11 @@ class Batch:
     def add(
         self, replica: Replica, context: Context, limits: BatchLimits, again: int | None
     ) -> None:
-        """Add the next messages of a context. `again`: the last seq that is done, if the context is
-        copied a second time."""
+        """Add a context's next unarchived messages. If the context is being copied again because
+        the archive lost rows, `again` is the last seq that the archive has."""
         meta, epoch = context.meta, replica.machine.archive_epoch
         held = archived_upto(meta, epoch) if again is None else again
+        # Revision 0 sends everything again, because a new or damaged archive may lack any of it.
         revision = meta.archive.revision if again is None and meta.archive.epoch == epoch else 0
         last = min(meta.sealed_seq, held + limits.messages - len(self.messages))
         copied = self._take(replica, context, held, last, limits.bytes)
@@ -250,8 +252,8 @@ class Batch:
     def _take(
         self, replica: Replica, context: Context, held: int, last: int, bytes_max: int
     ) -> int:
-        """Add messages after `held` up to `last`, fewer if they are large. Returns the last seq
-        that was added."""
+        """Add the messages with seqs in (`held`, `last`], until the batch reaches `bytes_max`.
+        Returns the last seq that was added."""
         meta = context.meta
         copied, before = held, self.bytes
         taken = []
@@ -287,11 +289,11 @@ async def next_batch(
     again: Mapping[str, int],
     on_idle: Callable[[str], None],
 ) -> Batch:
-    """The next batch of a shard, from the contexts in `waiting`, in this order.
+    """Build a shard's next batch from the contexts in `waiting`, in that order.
 
-    `again`: contexts that are copied a second time, with the last seq that is done. `on_idle` is
-    called for each context of which the archive has everything. Other tasks run between two
-    contexts, never within one.
+    `again` maps the contexts whose rows the archive has lost to the last seq that it still has.
+    `on_idle` is called for each context that is fully archived. Other tasks may run between two
+    contexts, but never while one is read.
     """
     batch = Batch()
     for context_id in waiting:

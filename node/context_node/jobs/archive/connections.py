@@ -31,7 +31,8 @@ NOT_ASKED = frozenset(
         "tcp_user_timeout",
     }
 )  # fmt: skip
-"""Parameters that only libpq knows. asyncpg would send them as settings, and the server refuses."""
+"""URI parameters to remove, because only libpq knows them. asyncpg would send them as server
+settings, which Postgres rejects."""
 
 HOW = (
     "write postgresql://user:password@host:5432/database?sslmode=verify-full&sslrootcert=FILE, with"
@@ -40,7 +41,8 @@ HOW = (
 
 
 class Connector:
-    """The `connect` of an asyncpg pool. `has_pooler`: a connection led to a pooler."""
+    """Opens the connections of an asyncpg pool. Sets `has_pooler` when it detects a connection
+    pooler such as PgBouncer."""
 
     def __init__(self) -> None:
         self.has_pooler = False
@@ -148,10 +150,11 @@ def read_file(path: Path) -> str:
 
 
 async def _has_limited(connection: Any, statement_timeout_s: float) -> bool:
-    """Set the timeout of the session, and return True, if no pooler is in between.
+    """Set the session's statement timeout and return True. Behind a connection pooler, change
+    nothing and return False.
 
-    Poolers report process ids of their own, which differ from the session's. The timeout is not a
-    start-up parameter, because poolers refuse it there.
+    A pooler is detected by the process id that it reports, which differs from the session's. The
+    timeout is not a start-up parameter, because poolers reject it there.
     """
     asked = await connection.prepare(
         f"SELECT CASE WHEN pg_backend_pid() = {connection.get_server_pid()}"

@@ -1,10 +1,10 @@
-"""Copies one batch of a shard to the archive, then records it in the shard's log.
+"""Copies one batch of a shard to the archive, then records the progress in the shard's log.
 
 Nothing is recorded before Postgres has committed it. Each batch also checks that the archive still
-has everything it had confirmed, so that a wrong record trims nothing (H6).
+has everything it had confirmed, so that the nodes never delete the only copy of a message (H6).
 
-The files of a batch's contexts are copied too, and those that they have lost are erased. Contents
-are written before the batch and erased after it, so every archived message has its files.
+New files are written before the batch, and files that a context no longer has are erased after it.
+So every archived message has its files.
 """
 
 import logging
@@ -34,25 +34,27 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.archive")
 
 LOST_AGAIN_MS = 60_000
-"""Interval between checks whether someone has restored lost messages. One context is checked at a
-time: if it still lacks them, the rest of its batch must be written again."""
+"""Interval between checks whether messages that the archive lost have been restored. Only one
+context is checked at a time, because a failed check fails its whole batch."""
 
 FENCED_MAX = 5
-"""Number of times that a leader is fenced off in one term before it is an error: a replaced leader
-would have learned of its successor by then."""
+"""How often the archive may reject a leader as outdated in one term before this is an error. A
+leader that was really replaced would have found out by then."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 TURN_BYTES = 32 << 20
-"""Size of contents after which a shard's turn ends, without its batch."""
+"""Maximum bytes of files that a shard copies in one attempt. The messages wait for a later attempt
+if more files are left."""
 
 REMEMBERED_MAX = 10_000
-"""Number of contexts of a shard at which it is forgotten that their files are archived."""
+"""Maximum number of contexts per shard whose files are remembered as archived. At this limit the
+cache is cleared."""
 
 
 @dataclass(slots=True)
 class ArchiveCounters:
-    """Counters for metrics."""
+    """The archiver's totals, which are exported as metrics."""
 
     messages: int = 0
     bytes: int = 0
@@ -64,50 +66,55 @@ class ArchiveCounters:
 
 @dataclass(frozen=True, slots=True)
 class TurnResult:
-    """The result of a shard's turn, or of one batch."""
+    """The outcome of copying one or more batches of a shard to the archive."""
 
     has_written: bool = False
-    """Postgres has confirmed a write."""
+    """Whether Postgres has confirmed a write."""
     has_more: bool = False
-    """More of the shard is to be copied."""
+    """Whether the shard has more to copy."""
     error: Exception | None = None
 
 
 @dataclass(slots=True)
 class LedShard:
-    """What the archiver knows of a shard that this node leads in `term`."""
+    """The archiver's state for a shard that this node leads in the Raft term `term`."""
 
     term: int
     backlog: Backlog
     is_scanned: bool = False
-    """All contexts were examined, so `backlog` is complete."""
+    """Whether all contexts were examined, so that `backlog` is complete."""
     is_outdated: bool = False
-    """The shard must be scanned again."""
+    """Whether the backlog is stale, so that the shard must be scanned again."""
     former_backlog: Backlog | None = None
-    """The one before, until the scan is done."""
+    """The previous backlog, which metrics report until a new scan is complete."""
     again: dict[str, int] = field(default_factory=dict)
-    """Contexts to copy a second time, because the archive lost messages that the nodes still have;
-    with the last seq that it has."""
+    """The contexts to copy again, because the archive lost messages that the nodes still have. Maps
+    each id to the last seq in the archive."""
     lost: dict[str, None] = field(default_factory=dict)
-    """Contexts of which the archive lost trimmed messages, in the order of the next checks."""
+    """The ids of contexts with messages that neither the archive nor the nodes have any more, in
+    the order in which they are checked again."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """By context, the `ContextFiles.changes` that the archive has in this term."""
+    """Each context's file change counter when its files were last archived, so that unchanged files
+    are skipped."""
     missed_ms: int = 0
-    """Time of the last check that found such messages missing (Unix milliseconds)."""
+    """When a check last found that lost messages were still missing (Unix ms)."""
     last_erasure: int | None = None
-    """The number of the newest record of an erasure in the archive; None until it was asked."""
+    """The sequence number of the newest erasure record in the archive. None until it is queried."""
     ledger_days: set[int] | None = None
-    """The days whose token sums are still to be copied; None before the first turn."""
+    """The days whose token usage is still to be copied. None until the first copy."""
     may_lack_lineage: bool = True
-    """Whether the archive may have contexts of this shard that a node of 0.2 wrote last."""
+    """Whether the archive may still have contexts written by version 0.2, which lack the columns
+    for branches and forks."""
 
     @property
     def reported_backlog(self) -> Backlog:
-        """The former one during a scan, because the new one is not complete yet."""
+        """The backlog to show in metrics. During a scan this is the previous backlog, because the
+        new one is incomplete."""
         return self.backlog if self.former_backlog is None else self.former_backlog
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """See `Backlog.add`."""
+        """Count a context's new messages in the backlog, and during a scan in the previous backlog
+        too."""
         self.backlog.add(context_id, bodies, grown)
         if self.former_backlog is not None:
             self.former_backlog.add(context_id, bodies, grown)
@@ -123,7 +130,8 @@ class LedShard:
 
 
 class Copier:
-    """Copies shards. `archive_id` is the id of the connected archive."""
+    """Copies a shard's messages, files and erasures to Postgres. `archive_id` identifies the
+    connected archive."""
 
     def __init__(
         self,
@@ -140,9 +148,11 @@ class Copier:
         self._health = health
         self._archive, self._limits, self._now_ms = archive, limits, now_ms
         self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
-        """The policies copied last: term, archive and rows."""
+        """The term, archive id and rows of the last copy of the named policies, to detect
+        changes."""
         self._fenced: dict[int, tuple[int, int]] = {}
-        """By shard: the last term in which this leader was fenced off, and how often."""
+        """For each shard: the last term in which the archive rejected this leader as outdated, and
+        how often it did."""
 
     async def turn(self, replica: Replica, led: LedShard) -> TurnResult:
         """Copy one batch of a shard and erase its purged contexts. May set `led.is_outdated`.
@@ -190,14 +200,15 @@ class Copier:
         )
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
-        """Count a fencing. Returns how often it happened in this term."""
+        """Record that the archive rejected this leader as outdated. Returns how often that has
+        happened in this term."""
         term, times = self._fenced.get(replica.shard, (0, 0))
         self._fenced[replica.shard] = (led.term, times + 1 if term == led.term else 1)
         return self._fenced[replica.shard][1]
 
     async def _use_archive(self, replica: Replica) -> None:
-        """Let a shard's log name this archive. Raises `ArchiveError` if only another one has the
-        trimmed messages."""
+        """Record in the shard's log that it now uses this archive. Raises `ArchiveError` if some of
+        its messages exist only in another archive."""
         try:
             accepted(await replica.propose(UseArchive(self._now_ms(), self.archive_id)))
         except Unprocessable as error:
@@ -255,8 +266,8 @@ class Copier:
         error: MessagesMissing,
         contexts: list[ArchivedContext],
     ) -> None:
-        """Copy messages that the nodes still have again. Contexts that lack trimmed messages are
-        neither copied nor trimmed any more."""
+        """Handle messages that the archive has lost. If the nodes still have them, they are copied
+        again. Otherwise the context is neither copied nor trimmed until its rows are restored."""
         self._health.count(error.cause)
         if not error.held.keys() <= led.lost.keys():
             logger.error("%s", error, extra={"event": "archive_messages_missing"})
@@ -279,6 +290,7 @@ class Copier:
                     held,
                     extra={"event": "archive_messages_lost"},
                 )
+            # Moving the context to the end lets the other lost contexts be checked first.
             led.lost.pop(context_id, None)
             led.lost[context_id] = None
             led.missed_ms = self._now_ms()
@@ -295,7 +307,7 @@ class Copier:
             led.backlog.add(position.context_id, ())
 
     async def _erase(self, replica: Replica, led: LedShard) -> bool:
-        """Erase purged contexts. Returns whether there were any."""
+        """Delete purged contexts from the archive. Returns whether there were any."""
         purged = list(replica.machine.erasures)[: self._limits.messages]
         if purged:
             await self._archive.erase(replica.shard, led.term, purged)
@@ -304,7 +316,8 @@ class Copier:
         return bool(purged)
 
     async def _copy_erasures(self, replica: Replica, led: LedShard) -> TurnResult:
-        """Copy the next records of erasures, which restores repeat."""
+        """Copy the next records of erasures to the archive, so that a restore can repeat them."""
+        # The queries below see only records that have reached the shard's database.
         if replica.machine.changes.audit:
             await replica.flusher.stored()
         if replica.store.query(NEWEST)[0][0] == (led.last_erasure or 0):
@@ -318,7 +331,7 @@ class Copier:
         return TurnResult(bool(events), len(events) == self._limits.messages)
 
     async def _copy_ledger(self, replica: Replica, led: LedShard) -> TurnResult:
-        """Copy the token sums of the days on which they have changed, the newest day first."""
+        """Copy the daily totals of token usage that have changed, the newest day first."""
         store = replica.store
         if led.ledger_days is None:  # A new leader does not know what its predecessor copied.
             led.ledger_days = {day for (day,) in store.query(ledger.DAYS)}
@@ -332,7 +345,7 @@ class Copier:
         return TurnResult(has_written=bool(rows), has_more=bool(days))
 
     async def _copy_policies(self, system: Replica, led: LedShard) -> TurnResult:
-        """Copy all named policies if one has changed: there are few."""
+        """Copy the named policies if any has changed. There are few, so all are copied together."""
         rows = [
             (name, one.record.generation, _encode(one.record))
             for name, one in sorted(system.machine.policies.items())
@@ -345,9 +358,9 @@ class Copier:
         return TurnResult(has_written=True)
 
     async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:
-        """Copy the files of a batch. Returns False if the batch must wait for another turn: more
-        contents are left, or a context has just lost a file. Raises `Unavailable` if the object
-        storage is."""
+        """Copy a batch's files to the archive. Returns False if the batch must wait, because more
+        files are left or a file was just removed. Raises `Unavailable` if object storage is
+        down."""
         left = TURN_BYTES
         for key, _, sizes in files:
             for digest in await self._archive.add_files(replica.shard, led.term, key, sizes):
@@ -367,7 +380,7 @@ class Copier:
         return True
 
     async def _keep_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> None:
-        """Erase the files that the contexts of a written batch have lost."""
+        """Erase from the archive the files that the batch's contexts no longer have."""
         if len(led.files) >= REMEMBERED_MAX:
             led.files.clear()
         for key, changes, sizes in files:
@@ -375,7 +388,8 @@ class Copier:
             led.files[key] = changes
 
     async def _copy_file(self, replica: Replica, led: LedShard, digest: bytes, size: int) -> bool:
-        """Returns False if the content is gone or corrupt, which must not hold up its shard."""
+        """Copy one file's content to the archive. Returns False if it is missing or corrupt, so
+        that one bad file does not block the shard."""
         for start in range(0, size, PIECE_BYTES):
             span = Span(digest, size, start, min(size, start + PIECE_BYTES))
             try:

@@ -1,6 +1,6 @@
-"""Errors of the archive, and the errors of asyncpg, the network and TLS that become them.
+"""The archive's error types, and the conversion of asyncpg, network and TLS errors to them.
 
-No message contains a password or the text of a conversation.
+No error message contains a password or the text of a conversation.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,8 +29,8 @@ class Fenced(ArchiveError):
 
 
 class MessagesMissing(ArchiveError):
-    """The archive lacks messages that it had confirmed: it was restored from a backup, or rows were
-    deleted. `held`: for each such context the last seq that the archive claims to have."""
+    """The archive lacks messages that it had confirmed, because it was restored from a backup or
+    rows were deleted. `held` maps each affected context to its last seq in the archive."""
 
     def __init__(self, held: Mapping[str, int]) -> None:
         super().__init__(
@@ -42,8 +42,8 @@ class MessagesMissing(ArchiveError):
 
 
 def check_version(meta: Mapping[str, str], schema: str) -> int:
-    """The number of migrations that an archive with these rows of `meta` has had. Raises
-    `ArchiveError` if this release cannot use it."""
+    """Return the archive's schema version, given the rows of its `meta` table. Raises
+    `ArchiveError` if this release cannot use that version."""
     found, own, release = int(meta.get("version", 0)), len(sql.MIGRATIONS), meta.get("release")
     text = f"schema {schema} {both_versions(release, 'archive version', found, own)}"
     if found > own:
@@ -83,9 +83,9 @@ CAUSES = (
     ("25P03", "timeout"),
     ("40", "conflict"), ("55P03", "conflict"),
 )  # fmt: skip
-"""Causes by the beginning of an SQLSTATE (PostgreSQL, appendix A)."""
+"""Maps SQLSTATE prefixes to error causes (PostgreSQL, appendix A). The first match wins."""
 
 
 def classify_sqlstate(sqlstate: str) -> str:
-    """The word for an error of Postgres in `ArchiveError.cause`."""
+    """Return the `ArchiveError.cause` for a Postgres error code."""
     return next((cause for beginning, cause in CAUSES if sqlstate.startswith(beginning)), "refused")

@@ -1,7 +1,8 @@
 """Writes and reads the archive in Postgres.
 
-Every transaction that writes raises its shard's fence first, so that a replaced leader changes
-nothing. Only an erasure changes existing rows. A schema of a newer version is not touched.
+Every write first *raises the fence*: it stores the leader's Raft term in the table `fences`, and
+fails if a newer term is there. So a replaced leader changes nothing. Only an erasure changes an
+archived message. A schema of a newer version is not touched.
 """
 
 import asyncio
@@ -45,14 +46,15 @@ from context_node.storage.databases.audit import NumberedEvent
 CLOSE_S = 2.0
 
 SILENT_S_MAX = 15.0
-"""Time after which Postgres ends a silent transaction: its leader hangs or lost power."""
+"""Time after which Postgres aborts an idle transaction, whose node has probably hung or lost
+power."""
 
 ROWS_AT_ONCE = 100
-"""Number of messages in one statement of a batch that is written step by step. Other tasks run
-between two statements."""
+"""Number of messages per statement when a batch is written in several statements. Other tasks can
+run between the statements."""
 
 ADVISORY_LOCK = 0x636F6E74
-"""Key of `pg_advisory_xact_lock`. Of several nodes that start together, one migrates at a time."""
+"""The key of the advisory lock that lets only one node at a time migrate the schema."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -82,8 +84,8 @@ class Postgres:
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
         self._likely_new: dict[int, tuple[int, str]] = {}
-        """By shard: the term whose last batch found no existing rows, so that the next one will
-        hardly find any either; and the transaction that raised the fence."""
+        """The shards whose last batch met no existing rows, so that the next batch can try the fast
+        path. Each value is the Raft term and the transaction id of that last batch."""
 
     async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
         """Connect and migrate the schema to this version. With `only_reads`, only check that it
@@ -207,10 +209,10 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> bool:
-        """Write a batch of new rows in one statement.
+        """Write a batch in one statement. This fast path requires that all its messages are new.
 
-        Returns False, and writes nothing, if the batch is not in order or changes messages, if
-        rows exist after all, or if another transaction has raised the fence.
+        Returns False, and writes nothing, if the batch is out of order or changes messages, if some
+        rows exist after all, or if another transaction has written for the shard since `raised_by`.
         """
         joined = joined_columns(messages, contexts)
         if joined is None or any(one.patched or one.erasures for one in contexts):
@@ -238,7 +240,7 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> None:
-        """Write a batch in steps. Some of its rows may exist."""
+        """Write a batch in several statements. This slow path accepts rows that already exist."""
         has_met = False
         async with self._fenced(shard, term) as (connection, raised_by):
             if behind := await connection.fetch(self._sql(sql.BEHIND), *held_columns(contexts)):
@@ -259,7 +261,8 @@ class Postgres:
             self._likely_new[shard] = term, raised_by
 
     async def _erase_messages(self, connection: Any, context: ArchivedContext) -> None:
-        """Apply a context's erasures to its rows. The nodes may not have these any more."""
+        """Redact a context's erased messages in the archive. The rows are read back from Postgres,
+        because the nodes may no longer store them."""
         seqs = sorted({each.seq for each in context.erasures})
         for at in range(0, len(seqs), ROWS_AT_ONCE):
             rows = await connection.fetch(
@@ -272,12 +275,14 @@ class Postgres:
             )
 
     async def _put_messages(self, connection: Any, messages: Sequence[ArchivedMessage]) -> bool:
-        """Insert messages that are not there. Returns whether some were. These must be equal: an
-        older leader wrote them and did not record its position."""
+        """Insert the messages that the archive lacks, and return whether any existed already.
+        Existing rows come from an unrecorded earlier write, and raise `ArchiveError` if they
+        differ."""
         columns = message_columns(messages)
         done = await connection.execute(self._sql(sql.PUT_MESSAGES), *columns)
         if done == f"INSERT 0 {len(messages)}":
             return False
+        # The context id, incarnation, seq and raw JSON of each message.
         asked = (columns[0], columns[1], columns[2], columns[6])
         if (seq := await connection.fetchval(self._sql(sql.DIFFERING), *asked)) is not None:
             raise ArchiveError(
@@ -309,8 +314,8 @@ class Postgres:
             await connection.executemany(self._sql(sql.PUT_LEDGER), storable)
 
     async def backfill_lineage(self, shard: int, rows_max: int, bytes_max: int) -> bool:
-        """Add the lineage to some of the contexts that 0.2 archived without it. Returns whether
-        there were any. Raises `ArchiveError`."""
+        """Fill in the branch and fork columns for some contexts that version 0.2 archived without
+        them. Returns whether there were any. Raises `ArchiveError`."""
         # This needs no fence, because it derives columns from the same revision of their own row.
         async with self._statement() as connection:
             statement = self._sql(sql.WITHOUT_LINEAGE)
@@ -324,7 +329,7 @@ class Postgres:
         return bool(rows)
 
     async def last_erasure(self, shard: int) -> int:
-        """The number of the shard's newest record of an erasure; 0 without one. Raises
+        """Return the sequence number of the shard's newest archived erasure record, or 0. Raises
         `ArchiveError`."""
         async with self._statement() as connection:
             return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
@@ -349,8 +354,8 @@ class Postgres:
     async def add_files(
         self, shard: int, term: int, context: tuple[str, int], sizes: Mapping[bytes, int]
     ) -> list[bytes]:
-        """Note that a context, given as (id, incarnation), has these files, by digest. Returns the
-        digests whose chunks must follow. Raises `Fenced`, `ArchiveError`."""
+        """Register a context's files, given as sizes by digest. Returns the digests whose contents
+        must still be written with `put_chunks`. Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             statement = self._sql(sql.ADD_FILES)
             rows = await connection.fetch(statement, *context, [*sizes], [*sizes.values()], shard)
@@ -359,7 +364,7 @@ class Postgres:
     async def put_chunks(
         self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
     ) -> None:
-        """Write (digest, number, data) of added files. Raises `Fenced`, `ArchiveError`."""
+        """Write file contents, as (digest, chunk number, data). Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             rows = [(shard, *chunk) for chunk in chunks]
             await connection.executemany(self._sql(sql.PUT_CHUNK), rows)
@@ -367,7 +372,7 @@ class Postgres:
     async def keep_files(
         self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
     ) -> None:
-        """Erase all other files of a context. Raises `Fenced`, `ArchiveError`."""
+        """Erase all files of a context except `digests`. Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             await self._drop_files(connection, shard, [context], digests)
 
@@ -404,12 +409,13 @@ class Postgres:
         return [StoredMessage(seq, one.body, one.info) for seq, one in found.items()]
 
     def _sql(self, statement: str) -> str:
-        """A statement for the schema of this archive."""
+        """Insert the archive's schema name into an SQL statement."""
         return statement.format(schema=self._schema)
 
     @asynccontextmanager
     async def _fenced(self, shard: int, term: int) -> AsyncIterator[tuple[Any, str]]:
-        """A connection in a transaction that has raised the fence, and that transaction's id."""
+        """Begin a write transaction for a shard, and yield the connection and the transaction id.
+        Raises `Fenced` if a leader with a newer term has written."""
         with archive_errors():
             async with self._transaction() as connection:
                 raised_by = await connection.fetchval(self._sql(sql.RAISE_FENCE), shard, term)
@@ -419,8 +425,8 @@ class Postgres:
 
     @asynccontextmanager
     async def _statement(self) -> AsyncIterator[Any]:
-        """A connection for one statement. It needs no explicit transaction if the session keeps its
-        timeout."""
+        """Yield a connection for one statement. Behind a pooler it runs in a transaction, because
+        the timeout cannot be set for the session there."""
         with archive_errors():
             async with self._connection() as connection:
                 if self._connector.has_pooler:
@@ -437,7 +443,7 @@ class Postgres:
 
     @asynccontextmanager
     async def _limited(self, connection: Any) -> AsyncIterator[None]:
-        """A transaction that Postgres ends if it is slow or silent.
+        """Run a transaction that Postgres aborts if it is too slow or stays idle.
 
         A leader that lost power does not close its connection. The next leader would wait for its
         lock until TCP gives up, by default for two hours.

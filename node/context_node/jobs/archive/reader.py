@@ -27,19 +27,19 @@ CONTEXTS_AT_ONCE: Final = 200
 PAGE_MESSAGES: Final = 1_000
 PAGE_BYTES: Final = 1 << 20
 COMMAND_TIMEOUT_S: Final = 600.0
-"""Sorting the ids of millions of contexts takes Postgres a while."""
+"""The statement timeout. It is long, because Postgres may have to sort millions of context ids."""
 
 AHEAD_MAX: Final = 100_000
-"""Maximum number of messages that are examined beyond a context's archived position. They are the
-rest of one batch."""
+"""Maximum number of messages to look for after a context's recorded `archived_seq`. Such messages
+are left by one unfinished batch."""
 
 _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
 
 
 class ArchivedContextRow(NamedTuple):
-    """A context whose messages up to `archived_seq` are archived. `node_data` is None if it is
-    large; see `ArchiveReader.record`."""
+    """A row of the archive's contexts table. The messages up to `archived_seq` are archived.
+    `node_data` is None if it is too large for a listing; `ArchiveReader.record` then fetches it."""
 
     id: str
     incarnation: int
@@ -48,7 +48,7 @@ class ArchivedContextRow(NamedTuple):
 
 
 class Stray(NamedTuple):
-    """Messages of one context beyond its archived position: their number and the newest."""
+    """Describes archived messages that have no context row, or lie after its `archived_seq`."""
 
     id: str
     incarnation: int
@@ -125,14 +125,14 @@ class ArchiveReader:
             raise ArchiveError("damaged", "a row of the table erasures is damaged") from error
 
     async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
-        """All contexts; of the same id the newest incarnation first. If you stop early, close the
-        generator (`aclosing`)."""
+        """Yield the archived contexts by id, the newest first if an id was reused. If you stop
+        early, close the generator (`aclosing`)."""
         async with self._listed(sql.CONTEXTS, prefix) as rows:
             async for row in rows:
                 yield ArchivedContextRow(*row)
 
     async def record(self, row: ArchivedContextRow) -> bytes | None:
-        """The stored record of a context; None if its row is damaged."""
+        """Return a context's encoded settings and window state, or None if its row is damaged."""
         found = row.node_data
         if found is None:
             found = await self._value(sql.RECORD, row.id, row.incarnation)
@@ -146,7 +146,8 @@ class ArchiveReader:
         return None if found is None else verified(found, row.id, row.incarnation)
 
     async def patched(self, context_id: str, incarnation: int) -> list[PatchedRow] | None:
-        """The patched metadata of a context's messages; None if any is damaged."""
+        """Return the metadata changes made to a context's messages after they were appended. None
+        if any of these rows is damaged."""
         found = []
         for seq, data in await self._rows(sql.PATCHED, context_id, incarnation):
             if (members := verified(data, context_id, incarnation, seq)) is None:
@@ -161,25 +162,25 @@ class ArchiveReader:
         return content if sha256(content).digest() == digest else None
 
     async def position(self, context_id: str, incarnation: int) -> int | None:
-        """The last archived seq of a context now; None if it is not there."""
+        """Query a context's current `archived_seq`. None if the archive lacks the context."""
         found = await self._value(sql.POSITION, context_id, incarnation)
         return None if found is None else int(found)
 
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
-        """Messages beyond the archived position of their context, or without a context. Scans the
+        """Find messages that have no context row, or lie after its `archived_seq`. This scans the
         whole table. If you stop early, close the generator (`aclosing`)."""
         async with self._listed(sql.STRAY, prefix) as rows:
             async for row in rows:
                 yield Stray(*row)
 
     async def newest_seq(self, context_id: str, incarnation: int) -> int:
-        """The newest message of a context, also beyond its archived position; 0 if there is
-        none."""
+        """Return a context's highest seq in the messages table, or 0. It can exceed
+        `archived_seq`."""
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
     async def whole_upto(self, row: ArchivedContextRow, last_seq: int) -> int:
-        """The last seq, at most `last_seq`, up to which no message is missing. It can be beyond the
-        archived position, because of an unfinished batch."""
+        """Return the seq, at most `last_seq`, up to which the archive has a context's messages
+        without a gap. After an unfinished batch it can exceed `archived_seq`."""
         whole = row.archived_seq
         for (seq,) in await self._rows(
             sql.SEQS_AFTER, row.id, row.incarnation, whole, last_seq, AHEAD_MAX
@@ -192,9 +193,11 @@ class ArchiveReader:
     async def messages(
         self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int
     ) -> dict[int, CopiedMessage]:
-        """The messages of [first, last] that are there, as `read_messages` returns them. Reads at
-        most `PAGE_MESSAGES` seqs, and stops at `bytes_max` bytes; at least one message if there is
-        any among these seqs."""
+        """Read one page of the messages in [first, last], by seq. Damaged messages are empty.
+
+        A page covers at most `PAGE_MESSAGES` seqs and stops at `bytes_max` bytes, but the first
+        message is returned whatever its size.
+        """
         upto = min(last, first + PAGE_MESSAGES - 1)
         rows = await self._rows(sql.READ, context_id, incarnation, first, upto, bytes_max)
         return read_messages(context_id, incarnation, rows)
@@ -202,13 +205,14 @@ class ArchiveReader:
     async def history(
         self, context_id: str, incarnation: int, first: int, last: int
     ) -> AsyncIterator[tuple[int, CopiedMessage | None]]:
-        """Each seq of [first, last] with its message: None if that is missing, and empty if it is
-        damaged."""
+        """Yield each seq in [first, last] with its message. A missing message is None, and a
+        damaged message is empty."""
         while first <= last:
             page = await self.messages(context_id, incarnation, first, last, bytes_max=PAGE_BYTES)
             if page:
                 end = max(page) + 1
             else:
+                # Jump over a gap with one query, however many pages it spans.
                 end = await self._value(sql.NEXT_SEQ, context_id, incarnation, first) or last + 1
             for seq in range(first, min(end, last + 1)):
                 yield seq, page.get(seq)
@@ -216,7 +220,8 @@ class ArchiveReader:
 
     @asynccontextmanager
     async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
-        """The rows of one snapshot, a few at a time. Their reader may take any time."""
+        """Yield a cursor over a consistent snapshot. It has no idle timeout, so the caller may read
+        slowly."""
         moment = {"isolation": "repeatable_read", "readonly": True}
         with archive_errors():
             async with self._held().acquire() as connection, connection.transaction(**moment):

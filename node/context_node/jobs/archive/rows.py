@@ -1,9 +1,9 @@
-"""The rows of the archive, built from messages and contexts.
+"""Builds the archive's rows from messages and contexts.
 
-Next to the columns for users, each row has `node_data`. With it, messages can return to a window
-and contexts can be restored in another cluster exactly as they were. It begins with a digest of
-itself and of the row's key and message, because Postgres returns a damaged or edited row like any
-other. The digest shows accidents; it is no signature.
+Besides the columns for users, each row has the binary column `node_data`, with the internal state
+needed to restore it exactly. That column begins with a checksum of itself and of the row's key and
+message, because Postgres does not notice a damaged or edited row. The checksum detects accidents,
+not attacks.
 """
 
 import re
@@ -30,10 +30,11 @@ from context_node.state.shard.preamble_changes import encode_preamble
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _BETWEEN, _BETWEEN_RAW = "\x1e", b"\x1e"
-"""Separates the values of a joined column. JSON text never contains it unescaped (RFC 8259, section
-7), and neither does a role."""
+"""The separator for sending many values to Postgres as one text. JSON never contains it unescaped
+(RFC 8259, section 7), and neither does a role."""
 _DIGEST_BYTES = 8
 _DAMAGED = CopiedMessage(b"", b"", None)
+# Matches the JSON escape for U+0000, but not an escaped backslash followed by "u0000".
 _NUL = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
 
 
@@ -47,16 +48,16 @@ class ColumnValues(msgspec.Struct, frozen=True, gc=False):
 
 
 class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """`node_data` of a message: its stored info, and the stored response of its id if it has
-    one."""
+    """The internal state archived with a message: its encoded token costs and, if it has a client's
+    id, the record that deduplicates retries."""
 
     info: bytes
     id: IdRow | None = None
 
 
 class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
-    """A row. `raw` is the JSON of the message as in the history, `node_data` a `MessageData`
-    with its digest."""
+    """A row of the archive's messages table. `raw` is the message's exact JSON, and `node_data` is
+    an encoded `MessageData` with a checksum."""
 
     context_id: str
     incarnation: int
@@ -71,14 +72,14 @@ class Lineage(NamedTuple):
     copies that a fork got from its source."""
 
     active_bounds: str | None = None
-    """A Postgres array of the seqs at which the active branch begins and ends, by turns. For
+    """The active branch as a Postgres array of half-open seq ranges: start, end, start, end. For
     messages 1, 2 and 5 it is `{1,3,5,6}`. None if the branch is unknown."""
     copied_seq: int = 0
 
 
 class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
-    """A context as of `revision`. After this batch the archive has its messages up to `seq`; before
-    it had those up to `held`. `metadata` is JSON, `record` the context's stored record."""
+    """A row of the archive's contexts table, as of `revision`. Its batch extends the archived
+    messages from seq `held` to `seq`. `metadata` is JSON, and `record` is the encoded context."""
 
     context_id: str
     incarnation: int
@@ -91,13 +92,13 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     updated_at_ms: int
     record: bytes
     preamble: bytes | None = None
-    """Its own instructions and tools, if the archive lacks them."""
+    """The context's encoded instructions and tools. None if the archive already has them."""
     held_revision: int = 0
-    """The revision since which the archive should have them, and all that is not in `patched` and
-    `erasures`."""
+    """The lowest revision that the archive must already have, because this row omits the
+    instructions, tools, metadata changes and erasures up to that revision."""
     patched: Sequence[PatchedRow] = ()
     erasures: tuple[Erasure, ...] = ()
-    """Those that the archive may lack."""
+    """The erasures of messages that the archive may not have applied yet."""
     last_message_at_ms: int | None = None
     preview: str = ""
     lineage: Lineage = Lineage()
@@ -117,7 +118,7 @@ def message_row(
     columns: ColumnValues,
     id_row: IdRow | None,
 ) -> ArchivedMessage:
-    """The row of a message."""
+    """Build the archive's row for a message, including its checksum."""
     node_data = with_digest(_encode(MessageData(info, id_row)), context_id, incarnation, seq, raw)
     return ArchivedMessage(context_id, incarnation, seq, raw, columns, node_data)
 
@@ -136,8 +137,8 @@ def message_data(
 def read_messages(
     context_id: str, incarnation: int, rows: Iterable[tuple[int, str, bytes]]
 ) -> dict[int, CopiedMessage]:
-    """The messages in rows of `schema.READ`, by seq and in the same order. That of a damaged row is
-    empty, which no valid message is."""
+    """Decode the rows of the query `schema.READ` into messages by seq, keeping their order. A
+    damaged row gives an empty message."""
     found = {}
     for seq, text, node_data in rows:
         raw = text.encode()
@@ -149,8 +150,8 @@ def read_messages(
 def erased_row(
     context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
 ) -> tuple[str, int, int, int, str, bool, bytes]:
-    """The parameters of `schema.CHANGE_MESSAGE` for a row that the context's erasures concern. A
-    damaged row stays damaged, but loses its text."""
+    """Apply a context's erasures to an archived message, and return the parameters for
+    `schema.CHANGE_MESSAGE`. A damaged row stays damaged, but loses its text."""
     key = context.context_id, context.incarnation, seq
     if (data := message_data(*key, raw, node_data)) is None:
         return *key, 0, "{}", True, b""
@@ -161,12 +162,12 @@ def erased_row(
 
 
 def with_digest(data: bytes, *columns: str | int | bytes) -> bytes:
-    """`data` as `node_data`, with a digest that also covers these other columns of its row."""
+    """Prefix `data` with a checksum that covers it and the given columns of its row."""
     return blake2b(_encode((data, *columns)), digest_size=_DIGEST_BYTES).digest() + data
 
 
 def verified(node_data: bytes, *columns: str | int | bytes) -> bytes | None:
-    """The data that `with_digest` got; None if it or one of the columns has changed."""
+    """Check and remove the checksum that `with_digest` added. Returns None on a mismatch."""
     data = node_data[_DIGEST_BYTES:]
     return data if with_digest(data, *columns) == node_data else None
 
@@ -179,9 +180,12 @@ def context_row(
     held_revision: int = 0,
     patched: Sequence[PatchedRow] = (),
 ) -> ArchivedContext:
-    """The row of a context as it is now, with its messages up to `seq`. The archive already has
-    those up to `held`, and its record as of `held_revision`. The open message is part of the
-    record. `patched` has the rows that changed since."""
+    """Build the archive's row for a context whose messages are being copied up to `seq`.
+
+    The archive already has the messages up to `held` and the context as of `held_revision`.
+    `patched` has the later metadata changes. `unsealed` messages may still be streaming, so they
+    are stored inside this row.
+    """
     meta = context.meta
     is_new = meta.rows.preamble_revision > held_revision
     changes = [meta.rows.preamble_revision, *(each.revision for each in meta.history.erasures)]
@@ -212,7 +216,8 @@ def context_row(
 
 
 def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Read the lineage from an archived context. That of a damaged row is unknown."""
+    """Read the active branch and the fork point from an archived context. Both are unknown if the
+    row is damaged."""
     record = verified(node_data, context_id, incarnation)
     return Lineage() if record is None else _lineage(read_meta(record))
 
@@ -240,12 +245,14 @@ def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...
 def joined_columns(
     messages: Sequence[ArchivedMessage], contexts: Sequence[ArchivedContext]
 ) -> tuple[list[Any], ...] | None:
-    """Parameters of `schema.ADD_BATCH`: per context the seq before its first message, then each
-    column of its messages as one text. The last one has a byte for each message, 1 if jsonb cannot
-    store it, or is None if jsonb can store all.
+    """Build the message parameters of `schema.ADD_BATCH`, as lists with one value per context.
+
+    The first list has the seq before each context's first message. The next lists each join one
+    column of its messages into a text. The last has a byte per message, 1 if jsonb cannot store it,
+    or None if jsonb can store them all.
 
     Returns None if the messages are not in the order of the contexts, if a context's messages have
-    a gap or do not end at its `seq`, or if a separator is part of a value.
+    a gap or do not end at its `seq`, or if a value contains the separator.
     """
     columns: tuple[list[Any], ...] = ([], [], [], [], [], [], [])
     befores, raws, roles, tokens, times, data, unfit = columns
@@ -275,8 +282,8 @@ def joined_columns(
 def _next_messages(
     context: ArchivedContext, messages: Sequence[ArchivedMessage], at: int
 ) -> Sequence[ArchivedMessage] | None:
-    """The messages from `at` on that lead to a context's `seq` without a gap. Empty if the next
-    message belongs to another context; None if there is a gap."""
+    """Return a context's consecutive messages from index `at` up to `context.seq`. Empty if the
+    message at `at` belongs to another context, and None if there is a gap."""
     if at == len(messages) or messages[at].context_id != context.context_id:
         return ()
     part = messages[at : at + context.seq + 1 - messages[at].seq]
@@ -288,7 +295,7 @@ def _next_messages(
 
 
 def held_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...]:
-    """The parameters of `schema.BEHIND`."""
+    """Build the parameters of `schema.BEHIND`, which checks that the archive has lost nothing."""
     return (
         [one.context_id for one in contexts],
         [one.incarnation for one in contexts],

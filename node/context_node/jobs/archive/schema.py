@@ -156,10 +156,11 @@ RAISE_FENCE: Final = f"""
     )
     SELECT raised_by, {_COMMIT_SYNCHRONOUSLY} FROM raised
 """
-"""Takes a shard and a term. Returns this transaction's id, or no row if a newer term is there.
+"""Stores a leader's term for a shard, which locks out older leaders. Returns this transaction's id,
+or no row if a newer term is stored.
 
-The row stays locked until the end of the transaction. Of two leaders of a shard, one therefore
-waits for the other, and the older one then finds the newer term.
+The row stays locked until the transaction ends. So if two leaders write at once, one waits, and the
+older leader then finds the newer term.
 """
 
 BEHIND: Final = """
@@ -169,7 +170,8 @@ BEHIND: Final = """
     LEFT JOIN {schema}.contexts AS held USING (context_id, incarnation)
     WHERE coalesce(held.archived_seq, 0) < given.seq OR coalesce(held.revision, 0) < given.revision
 """
-"""The contexts of which the archive has less than expected, with the last seq that it has."""
+"""Finds the contexts whose archived seq or revision is lower than expected, and returns their
+archived seqs."""
 
 PUT_MESSAGES: Final = """
     INSERT INTO {schema}.messages
@@ -213,7 +215,8 @@ _INSERT_CONTEXTS: Final = """
         created_at, updated_at, node_data, node_preamble, listed
     )
 """
-"""`$LISTED` is the last parameter of a statement: `rows.listed_column`."""
+"""The INSERT for context rows that two statements share. Each replaces `$LISTED` with its parameter
+for `rows.listed_column`."""
 _OR_UPDATE_CONTEXTS: Final = """
     ON CONFLICT (context_id, incarnation) DO UPDATE SET
         archived_seq = greatest(held.archived_seq, excluded.archived_seq),
@@ -280,16 +283,17 @@ ADD_BATCH: Final = rf"""
 """.replace("$LISTED", "$24")
 """Writes a whole batch of new rows in one statement, which is its own transaction.
 
-$1 to $12 are those of `PUT_CONTEXTS`, $13 is the term, $14 the transaction that last raised the
-fence, $15 the seqs that the archive should have, and $16 to $22 are `rows.joined_columns`. $23 has
-the revisions that the archive should have. Each
-column of a context's messages is one text: arrays of rows take a node twice as long to build, and
-are no faster in Postgres. It returns no row if another transaction has raised the fence since. It
-writes nothing if `behind` lists contexts.
+$1 to $12 are as in `PUT_CONTEXTS`. $13 is the term, and $14 the id of the shard's previous write
+transaction. $15 and $23 are the seqs and revisions that the archive should already have. $16 to $22
+come from `rows.joined_columns`, which joins each column into one text: arrays of rows take a node
+twice as long to build, and are no faster in Postgres.
 
-`allowed` reads from `raised`, so the fence's row is locked before any row is added. A client
-that gives up does not know whether the server still runs the statement. It must raise the fence
-before its next write: the statement then comes too late, even if that write erases its rows.
+It returns no row if another transaction has updated the shard's row in `fences` since. It writes no
+messages or contexts if `behind` lists any.
+
+`allowed` reads from `raised`, so the fence is locked before any row is added. A client that times
+out cannot know whether the statement is still running, so it must run `RAISE_FENCE` before its next
+write. The old statement then has no effect, and cannot bring back erased rows.
 """
 
 WITHOUT_LINEAGE: Final = """
@@ -304,7 +308,8 @@ WITHOUT_LINEAGE: Final = """
     ) AS found
     WHERE bytes - octet_length(node_data) < $3
 """
-"""The contexts of a shard that a node of 0.2 wrote last, up to a number and a size in bytes."""
+"""Selects a shard's contexts that version 0.2 wrote last, which lack the branch and fork columns.
+$2 limits their number, and $3 their size in bytes."""
 PUT_LINEAGE: Final = """
     UPDATE {schema}.contexts
     SET lineage_revision = $3, active_bounds = $4::text::bigint[], copied_seq = $5
@@ -360,7 +365,7 @@ ADD_FILES: Final = """
         WHERE shard = $5::integer AND sha256 = given.sha256
     )
 """
-"""Adds files to a context. Returns those whose content is not complete."""
+"""Registers files for a context, and returns the digests of files whose content is incomplete."""
 
 PUT_CHUNK: Final = """
     INSERT INTO {schema}.file_chunks VALUES ($1, $2, $3, $4)
@@ -376,7 +381,8 @@ DROP_CHUNKS: Final = """
     DELETE FROM {schema}.file_chunks AS chunk WHERE shard = $1 AND sha256 = ANY($2::bytea[])
     AND NOT EXISTS (SELECT FROM {schema}.files WHERE shard = $1 AND sha256 = chunk.sha256)
 """
-"""A content belongs to one shard, so the shard's fence orders this and `ADD_FILES`."""
+"""Deletes file contents that no context uses any more. It cannot race with `ADD_FILES`, because
+contents belong to one shard and both statements run under that shard's lock."""
 
 FILE_CHUNKS: Final = """
     SELECT data FROM {schema}.files JOIN {schema}.file_chunks USING (shard, sha256)

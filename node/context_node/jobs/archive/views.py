@@ -231,4 +231,5 @@ _USAGE: Final = """
 """
 
 STEPS: Final = (_TABLES, _MESSAGE_BODIES, _CHATS, _CHAT_MESSAGES, _TOOL_PARTS, _TOOL_CALLS, _USAGE)
-"""Applied once and in order. The row `view_steps` of the table `meta` counts the applied steps."""
+"""The SQL scripts that create the views, applied once and in order. The row `view_steps` of the
+table `meta` counts how many are applied."""

@@ -1,4 +1,4 @@
-"""Backups: their format, and how they are made, read, verified and pruned.
+"""Creates, reads, verifies and prunes backups, and defines their format.
 
     destination = open_destination("s3://bucket/prefix", os.environ)
     manifest = await Creation(destination, source, origin).run()
@@ -8,6 +8,8 @@
     for shard in manifest.shards:
         async for batch in read_batches(destination, shard): ...
 
-A backup is a manifest and the objects that it names. Objects never change, and later backups name
-them again. docs/design/storage.md has the reasons.
+A backup is a JSON manifest and the data files (*objects*) that it lists. Backups are incremental:
+each reuses the objects of an earlier backup, its *base*, and adds a *layer* of changes to each
+shard. Objects never change. Contexts are ordered by *ordinal*, their number within a shard.
+docs/design/storage.md has the reasons.
 """

@@ -1,18 +1,18 @@
-"""Finds the backups of a destination, also if its listings omit some, and verifies them.
+"""Lists and verifies the backups in a destination, which has these files:
 
     manifests/ID.json    a complete backup; written last
-    running/ID           a backup that has begun; `prune` cancels it by removing this file
-    progress/ID.json     the objects that it has written or builds on so far
-    damaged/ID           what `verify` found
-    objects/ID/RANDOM    the objects that it wrote; later backups use them too
+    running/ID           marks a backup in progress; `prune` cancels it by removing this file
+    progress/ID.json     the objects that an unfinished backup has written or reuses
+    damaged/ID           the problems that `verify` found
+    objects/ID/RANDOM    the data that a backup wrote; later backups reuse it
     latest               the id of the backup that began or finished last
     known                the ids that the last `prune` found
     abandoned            the ids whose objects may be left after a `prune` of the last backup
 
-An id is known from any of these names, from `latest` and `known`, or from a backup's `seen`. Its
-files are then asked for by name.
+A store's listings may be incomplete. So ids are also collected from `latest`, `known` and each
+manifest's `seen`, and their files are then requested by name.
 
-`survey` checks that the objects of a backup are there, `check_backup` that their content is right.
+`survey` checks that a backup's objects exist, and `check_backup` checks their contents.
 """
 
 import asyncio
@@ -67,7 +67,7 @@ def damaged_path(backup_id: str) -> str:
 
 
 def new_id(now_ms: int, name: str | None) -> str:
-    """The id of a backup that starts now. Raises `BackupRefused` for an invalid name."""
+    """Create the id of a backup that starts now. Raises `BackupRefused` for an invalid name."""
     if name is not None and not _NAME.fullmatch(name):
         raise BackupRefused(
             "A name has up to 200 letters, digits and ._- and begins with a letter or a digit."
@@ -77,13 +77,14 @@ def new_id(now_ms: int, name: str | None) -> str:
 
 
 def started_by_ms(backup_id: str) -> int:
-    """The latest time at which the backup with this id can have started, in Unix milliseconds."""
+    """Return the start time in a backup's id as Unix milliseconds, rounded up to the end of its
+    second."""
     time = datetime.strptime(backup_id.partition("-")[0], _TIME).replace(tzinfo=UTC)
     return int(time.timestamp()) * 1000 + 999
 
 
 def name_in(backup_id: str) -> str:
-    """The name of a backup: the one that was given, or else its id."""
+    """Extract a backup's name from its id. An unnamed backup goes by its id."""
     return backup_id.partition("_")[2] or backup_id
 
 
@@ -98,17 +99,17 @@ def is_id(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A backup as its destination has it."""
+    """A backup found in a destination. It may be complete, unfinished or damaged."""
 
     id: str
     is_finished: bool
-    """Whether it has a manifest, readable or not."""
+    """Whether the backup has a manifest file, even an unreadable one."""
     manifest: Manifest | None
-    """Its progress if it is unfinished. None if that is missing, or if the file is unreadable."""
+    """The backup's manifest, or its saved progress if unfinished. None if missing or unreadable."""
     problem: BackupRefused | None
-    """Why it cannot be used, as far as that is known without reading its objects."""
+    """Why the backup is unusable, as far as is known without reading its data."""
     written_at_ms: int = 0
-    """Of an unfinished one: the time of its last sign of life, by the clock of the store."""
+    """When an unfinished backup last saved its progress, by the storage service's clock."""
 
     @property
     def name(self) -> str:
@@ -116,14 +117,14 @@ class Entry:
 
     @property
     def is_sound(self) -> bool:
-        """Whether it is finished, and not known to be damaged or to lack something."""
+        """Whether the backup is finished, with no known damage or omissions."""
         return self.is_finished and not (
             self.problem or not self.manifest or self.manifest.omissions
         )
 
     @property
     def is_unsupported(self) -> bool:
-        """Whether it has the format of a version that this one cannot read."""
+        """Whether the backup has a format that this release cannot read."""
         return self.problem is not None and not isinstance(self.problem, BackupDamaged)
 
     def objects(self) -> Iterable[StoredObject]:
@@ -137,7 +138,8 @@ class Entry:
 
 
 def oldest_first(entries: list[Entry]) -> list[Entry]:
-    """Whatever the clocks said, a backup comes after those that it has seen."""
+    """Sort backups by start time. Even if clocks were wrong, a backup comes after the backups that
+    existed when it began."""
     times = {entry.id: entry.started_at_ms for entry in entries}
     counts = dict.fromkeys(times, 0)
     for entry in entries:
@@ -148,10 +150,12 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
 
 
 def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
-    """The newest finished backup of each cluster that no other one continues, the oldest first.
+    """Return the newest finished backup of each cluster, oldest first, except for replaced
+    clusters.
 
-    A cluster continues the one from which it was restored, unless that one has made a backup since.
-    `restored` is that of a cluster which may have no backup yet."""
+    A cluster counts as replaced if another cluster was restored from its backup, and it has made no
+    backup since. `restored` adds the restore of a cluster that may have no backup yet.
+    """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
     for successor, start in {(None, restored), *((m.cluster_id, m.restored) for m in manifests)}:
@@ -161,7 +165,8 @@ def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -
 
 
 def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
-    """The clusters that this one continues, also through others. `entries` has the oldest first."""
+    """Return the clusters that `cluster_id` has replaced through a chain of restores. `entries`
+    must be sorted oldest first."""
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest, found = {one.cluster_id: one for one in manifests}, set[str]()
     last = newest.pop(cluster_id, None)
@@ -172,14 +177,15 @@ def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
 
 
 def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | None:
-    """The cluster whose backup was restored, if it has made none since."""
+    """Return the id of the cluster that a restore has replaced. None if that cluster has made a
+    backup since, and so still runs."""
     if restore is None or (last := newest.get(restore.cluster_id)) is None:
         return None
     return last.cluster_id if last.started_at_ms <= restore.at_ms else None
 
 
 def clusters_text(newest: Iterable[Manifest]) -> str:
-    """Clusters with their newest backups, as part of a sentence."""
+    """Describe clusters and their newest backups, for use in a message."""
     return "; ".join(
         f"{one.cluster_id[:8]} (newest backup {one.name}, {one.contexts:,} contexts)"
         for one in newest
@@ -187,9 +193,9 @@ def clusters_text(newest: Iterable[Manifest]) -> str:
 
 
 async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:
-    """All backups, the oldest first. `hints` are further ids to ask for. Raises `BackupError`.
+    """List all backups, oldest first. `hints` are further ids to look up. Raises `BackupError`.
 
-    It looks again until it finds no new id, because a backup may begin while it reads.
+    The listing repeats until it finds no new id, because a backup may begin in the meantime.
     """
     asked: set[str] = set()
     entries: list[Entry] = []
@@ -210,7 +216,8 @@ async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> l
 
 
 async def checked_entries(destination: Destination) -> list[Entry]:
-    """As `list_entries`, but raises `BackupDamaged` if all manifests are lost."""
+    """List all backups, oldest first. Raises `BackupDamaged` if the destination has backup data but
+    all manifests are lost."""
     entries = await list_entries(destination)
     if any(entry.is_finished for entry in entries):
         return entries
@@ -218,11 +225,12 @@ async def checked_entries(destination: Destination) -> list[Entry]:
 
 
 async def find_backup(destination: Destination, name: str | None) -> Manifest:
-    """The newest finished backup with this name or id, or of all. `check_backup` reads its objects.
+    """Return the manifest of the newest finished backup, optionally with a given name or id.
 
-    Raises `BackupRefused` if there is none, or if it is damaged or of another version; an older
+    Raises `BackupRefused` if there is none, or if its manifest is damaged or unsupported; an older
     backup is never chosen instead. Without a name, it also refuses to choose among several
-    clusters. Also raises `BackupFailed`."""
+    clusters. Raises `BackupFailed` if the destination cannot be read.
+    """
     entries = await checked_entries(destination)
     if name is None and len(newest := newest_of_clusters(entries)) > 1:
         raise BackupRefused(
@@ -244,19 +252,19 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
 
 
 class Survey(NamedTuple):
-    """All that a destination has."""
+    """An inventory of a destination's backups and data files."""
 
     entries: list[Entry]
-    """The oldest first. `problem` also covers missing objects."""
+    """The backups, oldest first. A backup with missing objects has a `problem`."""
     objects: dict[str, int]
-    """The sizes of the listed objects, by path. They were listed before `entries`."""
+    """The size of each data file, by path. These were listed before the backups were."""
     folders: set[str]
-    """The ids of the backups that wrote them."""
+    """The ids of the backups that wrote the listed data files."""
 
 
 async def survey(destination: Destination) -> Survey:
-    """List backups and objects, and compare them. Reads no object. Raises `BackupError`, also if
-    there are objects of backups, but no manifest at all."""
+    """List a destination's backups, and check that their objects exist, without reading them.
+    Raises `BackupError`, including when there are objects but no manifest at all."""
     listed = {
         file.path: file.bytes
         async for file in destination.files(OBJECTS)
@@ -267,6 +275,7 @@ async def survey(destination: Destination) -> Survey:
     if not any(entry.is_finished for entry in entries):
         await _check_no_manifest_is_lost(destination, folders - {entry.id for entry in entries})
     needed = (one for entry in entries if entry.is_finished for one in entry.objects())
+    # A listing may omit files, so these are requested by name before they count as lost.
     unlisted = (one for one in needed if listed.get(one.path) != one.bytes)
     lost = noted_damage(entries) | await absent_objects(destination, unlisted)
     for position, entry in enumerate(entries):
@@ -280,6 +289,7 @@ async def survey(destination: Destination) -> Survey:
 def noted_damage(entries: Iterable[Entry]) -> set[str]:
     """The paths of the files that `check_backup` has found damaged."""
     notes = (str(entry.problem) for entry in entries if entry.problem is not None)
+    # Each line of a damage note begins with the path.
     return {line.partition(" ")[0] for note in notes for line in note.splitlines()}
 
 
@@ -288,10 +298,11 @@ async def check_backup(
     manifest: Manifest,
     on_progress: Callable[[int], None] = lambda _bytes: None,
 ) -> None:
-    """Read all objects. Raises `BackupDamaged`, which names each damaged one, and `BackupError`.
+    """Verify the hash of every object in a backup. Raises `BackupDamaged`, which names each damaged
+    object, or another `BackupError`.
 
-    `on_progress` gets the bytes read so far. The result is noted in the destination if that is
-    writable, so that `list` shows damage and no backup builds on it.
+    `on_progress` gets the bytes read so far. The result is saved in a writable destination, so that
+    `list` shows the damage and later backups do not reuse these objects.
     """
     problems: list[str] = []
     objects, done = manifest.objects(), 0
@@ -318,7 +329,7 @@ async def check_backup(
 
 
 async def absent_objects(destination: Destination, objects: Iterable[StoredObject]) -> set[str]:
-    """The paths of those objects that are missing or have another size. Reads no content."""
+    """Return the paths of the objects that are missing or have the wrong size. Reads no content."""
     wanted = list({one.path: one for one in objects}.values())
     absent: set[str] = set()
     for start in range(0, len(wanted), REQUESTS_MAX):
@@ -333,7 +344,8 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
 
 
 async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
-    """`writers`: ids that have objects, but are no backup."""
+    """Raise `BackupDamaged` if backups have lost their manifests other than by pruning. `writers`
+    are the backup ids that have objects but no manifest."""
     abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
     if lost := writers.difference(abandoned):
         raise BackupDamaged(
@@ -353,7 +365,8 @@ async def _listed_ids(destination: Destination) -> set[str]:
 
 
 async def _entry(destination: Destination, backup_id: str) -> Entry | None:
-    # In the order of their writing: so a backup that is finishing is not missed.
+    # The files are read in the order in which a backup writes them, so that a backup that is just
+    # finishing is not missed.
     running = await destination.info(running_path(backup_id))
     progress_info = await destination.info(progress_path(backup_id))
     progress = progress_info and await _read(destination, progress_path(backup_id))

@@ -1,10 +1,12 @@
-"""Turns the messages of one context into the rows of a load, for the archive, forks and repairs.
+"""Converts a context's messages to rows that a shard can bulk-load.
 
-copy = ContextCopy()
-for page in pages:
-    send(copy.messages(page))
-    for file in copy.take_new_files(): ...    # send its `chunks`
-end = copy.end(context_id, meta, window, preamble)
+    copy = ContextCopy()
+    for page in pages:
+        send(copy.messages(page))
+        for file in copy.take_new_files(): ...    # send its `chunks`
+    end = copy.end(context_id, meta, window, preamble)
+
+Forks, repairs and restores from the archive all create contexts this way.
 """
 
 from collections.abc import Iterable
@@ -34,7 +36,7 @@ from context_windows.window.window import Totals
 
 
 class ContextCopy:
-    """Collects what the end of a load needs to know about the messages that were sent."""
+    """Packs a context's messages for a bulk load, and tracks their number, size and files."""
 
     def __init__(self) -> None:
         self.last_seq = 0
@@ -44,7 +46,8 @@ class ContextCopy:
         self._new_files: list[FileRef] = []
 
     def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
-        """The batch with the next messages. Raises one of `MALFORMED`."""
+        """Pack the next messages into a batch of rows. Raises one of `MALFORMED` for invalid
+        data."""
         batch = RowBatch(self.last_seq + 1, [], [])
         for message in messages:
             body, info, row = message.body, message.info, message.id_row
@@ -62,21 +65,24 @@ class ContextCopy:
         return batch
 
     def take_new_files(self) -> list[FileRef]:
-        """The files that messages have had for the first time since the last call."""
+        """Return the files that were first seen in a message since the last call."""
         files, self._new_files = self._new_files, []
         return files
 
     def end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """The end of the load, with the files of all messages."""
+        """Build the final piece of the copy: the context's record, its instructions and tools
+        (`preamble`), and the list of its files."""
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
     def archived_end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """As `end`, for a record of the archive. That has no idempotency keys, and may be ahead of
-        the messages: the active branch then ends before those that are missing."""
+        """Build the final piece of a copy from the archive, which stores no idempotency keys.
+
+        If the archive lacks the newest messages, the active branch and the window end before them.
+        """
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
             window = new_window(extents_upto(window.extents, last_seq), meta.version)
@@ -84,12 +90,13 @@ class ContextCopy:
 
 
 def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
-    """The batch with the bytes of a file from `start` on, where a chunk begins."""
+    """Split a part of a file into a batch of chunks. `start` must be a chunk boundary."""
     return RowBatch(chunks=split_chunks(digest, start, data))
 
 
 def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
-    """The end with the record that a shard stores: without what belongs to another cluster."""
+    """Adapt a copied context's record to the shard that loads it, and reset the state that belongs
+    to its source, such as the archive position."""
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
     meta.rows.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
@@ -101,7 +108,8 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
-    """The record of a context without its messages after `last_seq`, and with this head."""
+    """Return a copy of a context's record that is cut off after `last_seq`, with its active branch
+    ending at seq `head`."""
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
@@ -122,6 +130,6 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
-    """The record of a window that the end of its load will rewrite. The versions up to `version`
-    are not compared with it."""
+    """Create a provisional window, which the shard rebuilds when the copy is complete. Versions up
+    to `version` are treated as too old to compare with it."""
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

@@ -1,13 +1,12 @@
-"""Makes a backup.
+"""Creates a backup, reusing the objects of an earlier backup (its *base*).
 
 1. Write `running/ID`, and `progress/ID.json` with the objects of the base.
 2. Check that the base still exists. A `prune` that removes it later will see the progress.
-3. Copy the shards, and write the progress now and then.
+3. Copy the shards, and save the progress regularly.
 4. Check that all objects exist, and that `prune` has not cancelled the backup.
 5. Write the manifest.
 
-To bring the backup of one shard up to date, `ShardCopy` adds a layer with what has changed since
-its base.
+For each shard, `ShardCopy` adds a layer with the changes since the base.
 """
 
 import asyncio
@@ -60,27 +59,29 @@ from context_node.state.shard.file_state import HeldFile, split_chunks
 from context_node.storage.databases.rows import ContextRow, PolicyRow
 
 SHARDS_AT_ONCE: Final = 3
-"""So the node is read while objects are sent. It paces its reads itself."""
+"""Number of shards copied concurrently, so that reads overlap with uploads. The node throttles the
+reads itself."""
 
 PROGRESS_S: Final = 10.0
-"""Maximum time between two writes of the progress. It shows that the backup is alive."""
+"""Maximum interval between writes of the progress file, which shows `prune` that the backup is
+still running."""
 
 PROGRESS_SHARE: Final = 50
-"""The progress is also written whenever this many times its size was sent."""
+"""The progress file is also saved whenever the new uploads reach this multiple of its size."""
 
 _TICK_S: Final = 0.1
 _LAST_WRITE_S: Final = 5.0
 
 RESTARTS_MAX: Final = 10
-"""How often a context is read again because it has lost a file during the read."""
+"""Maximum number of attempts to copy a context whose files are removed while it is read."""
 
 ROUNDS_MAX: Final = 3
-"""How often a shard is copied while messages are erased. After that, a restore repeats the last of
-these erasures from their records."""
+"""Maximum number of passes over a shard in which messages keep being erased. Any later erasure is
+repeated from its record when the backup is restored."""
 
 
 class NameTaken(BackupRefused):
-    """A finished backup has the name. `manifest` is None if it is unreadable."""
+    """A finished backup already has the requested name. `manifest` is None if it is unreadable."""
 
     def __init__(self, url: str, name: str, manifest: Manifest | None) -> None:
         super().__init__(f"{url} has a backup {name} already; give another name.")
@@ -88,22 +89,22 @@ class NameTaken(BackupRefused):
 
 
 class Progress(NamedTuple):
-    """How far a backup is."""
+    """The progress of a running backup."""
 
     share: float
-    """In [0, 1]."""
+    """The fraction of the backup that is done, in [0, 1]."""
     contexts: int
     messages: int
     sent_bytes: int
 
 
 class Creation:
-    """One backup of `origin`, whose rows `backup_input` has.
+    """Creates one backup of the cluster `origin`, reading its data from `backup_input`.
 
-    - `name`: None names it by its id.
-    - `is_full`: send everything, also what an earlier backup has.
-    - `warnings`: see `Manifest.warnings`.
-    - `on_progress` is called several times a second, `on_notice` with sentences for the user.
+    - `name`: the backup's name, by default its id.
+    - `is_full`: upload everything, and reuse nothing from earlier backups.
+    - `warnings`: notes for the manifest on data that may be missing.
+    - `on_progress` is called several times a second, and `on_notice` with messages for the user.
     """
 
     def __init__(
@@ -119,7 +120,8 @@ class Creation:
         on_notice: Callable[[str], None] = lambda _sentence: None,
         object_bytes: int = OBJECT_BYTES,
     ) -> None:
-        """Raises `BackupRefused` for an invalid name, and for rows of another version."""
+        """Raises `BackupRefused` if the name is invalid or this release cannot read the cluster's
+        data."""
         check_versions(origin.versions, "The cluster's data")
         backup_id = catalog.new_id(origin.now_ms, name)
         self._manifest = Manifest(
@@ -144,9 +146,10 @@ class Creation:
         self._progress_bytes = 0
 
     async def run(self) -> Manifest:
-        """Returns the manifest. Raises `NameTaken`, and other `BackupError`s; the next backup then
-        continues this one."""
-        # After a new manifest, a prune would remove the objects of lost ones.
+        """Write the backup and return its manifest. Raises `NameTaken` or another `BackupError`.
+        After a failure, the next backup reuses what was uploaded."""
+        # Refuse to start if all earlier manifests are lost. Once a new manifest exists, `prune`
+        # would delete their objects.
         entries = await catalog.checked_entries(self._destination)
         for entry in entries:
             if entry.is_finished and entry.name == self._manifest.name:
@@ -165,8 +168,8 @@ class Creation:
         return manifest
 
     async def _choose_base(self, entries: list[Entry]) -> None:
-        """Take over each shard from the newest backup that has it, as far as its objects are
-        intact. The progress names them before they are checked."""
+        """Choose the earlier data to build on: for each shard, the intact layers of its newest
+        backup."""
         bases = [] if self._is_full else self._usable(entries)
         shards = [
             next((one.shards[shard] for one in bases if one.shards[shard].layers), ShardBackup())
@@ -174,6 +177,8 @@ class Creation:
         ]
         policies = next((one.policies for one in bases if one.policies), None)
         self._manifest = replace(self._manifest, shards=shards, policies=policies)
+        # Claim the objects before checking that their backups exist. A concurrent `prune` then
+        # either sees the claim or is noticed below.
         await self._write_progress()
         await self._destination.put(catalog.LATEST, self._manifest.id.encode())
         for base in bases:
@@ -191,7 +196,8 @@ class Creation:
             )
 
     def _usable(self, entries: list[Entry]) -> list[Manifest]:
-        """The newest complete backup of this cluster, after the unfinished ones since."""
+        """Return the backups to build on, newest first: this cluster's latest complete backup and
+        any unfinished backups since."""
         own, found = self._manifest, []
         for entry in reversed(entries):
             one = entry.manifest
@@ -244,7 +250,8 @@ class Creation:
                 raise BackupFailed(f"The destination loses data: {again}") from None
 
     async def _copy_policies(self) -> StoredObject:
-        """After the contexts, so that none of them knows a newer policy."""
+        """Back up the named policies. This runs after the contexts are copied, so that no context
+        refers to a newer policy than the backup has."""
         copies = [copy.policies for _, copy in sorted(self._copies.items())]
         system = await ShardReader(self._input, SYSTEM_SHARD).state()
         data = encode_policies(Policies(system.policies, copies))
@@ -307,36 +314,39 @@ class Creation:
 
 
 class _Cancelled(BackupFailed):
-    """The file that says that the backup runs is gone."""
+    """`prune` has cancelled the running backup by removing its marker file."""
 
 
 class ShardCopy:
-    """One shard during a backup. `base` is the shard in an earlier backup, finished or not."""
+    """Backs up one shard. `base` is the same shard in an earlier backup, which may be
+    unfinished."""
 
     def __init__(self, reader: ShardReader, base: ShardBackup, uploads: Uploads) -> None:
         self.contexts = self.messages = 0
-        """Of the contexts that are done."""
+        """The number of contexts backed up so far, and of their messages."""
         self.share = 0.0
-        """How much is done, in [0, 1]."""
+        """The fraction of the shard that is done, in [0, 1]."""
         self.missing = 0
-        """The number of trimmed messages that the input could not provide."""
+        """Number of messages left out because only an unavailable archive has them."""
         self.policies: list[PolicyRow] = []
-        """Its copies of the named policies, after `run`."""
+        """The shard's copies of the named policies, set by `run`."""
         self._reader = reader
         self._uploads = uploads
         self._base = base
         self._writer = LayerWriter(uploads)
         self._gone: list[int] = []
-        """Ordinals whose rows in the base are no longer valid."""
+        """The numbers of the contexts whose rows in the earlier backup are obsolete."""
         self._replaced: list[int] = []
-        """Those of them that have other rows in the new layer."""
+        """The numbers of the contexts that are copied from scratch, replacing their earlier
+        rows."""
         self._corrupt: dict[int, list[CorruptFile]] = {}
-        """By ordinal, the files that the new layer lacks."""
+        """The corrupt files that could not be backed up, by context number."""
         self._restarts = 0
         self._result: ShardBackup | None = None
 
     def state(self) -> ShardBackup:
-        """The result after `run`. Before, what another backup can build on if this one stops."""
+        """Return the shard's entry for the manifest. Until `run` ends, this is the partial state
+        from which a later backup can resume."""
         if self._result is not None:
             return self._result
         layers = [*self._base.layers, list(self._writer.layer)]
@@ -344,14 +354,16 @@ class ShardCopy:
         return ShardBackup([layer for layer in layers if layer], void=void)
 
     async def run(self) -> None:
-        """Copy the shard. Raises `BackupDamaged` if the base is, and other `BackupError`s."""
+        """Copy the shard. Raises `BackupDamaged` if the earlier backup is damaged, or another
+        `BackupError`."""
         # An erasure changes rows that were read already. The next round reads only what changed.
         for _ in range(ROUNDS_MAX):
             if await self._round():
                 return
 
     async def _round(self) -> bool:
-        """Add one layer. Returns False if a message was erased during that time."""
+        """Copy the shard's changes in one pass. Returns False if a message was erased during the
+        pass."""
         uploads = self._uploads
         if self._result is not None:
             self._base, self._result = self._result, None
@@ -362,7 +374,8 @@ class ShardCopy:
             await without_contexts(uploads, self._base.layers, self._base.void)
         )
         start = await self._reader.state()
-        # Later contexts are left out. So no id is there twice.
+        # Contexts created from now on are left out. Otherwise an id that is purged and reused could
+        # appear twice.
         below, after = start.next_ordinal, 0
         known = _KnownCursors(merged_cursors(uploads.destination, self._base.layers), self._gone)
         while listing := await self._reader.listing(after, below):
@@ -387,7 +400,8 @@ class ShardCopy:
         return end.erased_messages == start.erased_messages
 
     async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
-        """Copy those of the listed contexts that differ from their cursors."""
+        """Copy the listed contexts that have changed since the earlier backup, as its `cursors`
+        show."""
         digests = dict(listing)
         pending = deque(
             Want(ordinal, cursor) for ordinal, cursor in zip(digests, cursors, strict=True)
@@ -414,7 +428,8 @@ class ShardCopy:
         self.share = listing[-1][0] / below
 
     async def _copy_context(self, want: Want, response: RowsResponse) -> BackupCursor | None:
-        """Write all batches of a context, from its first response. Returns None if it is gone."""
+        """Copy a context, given its first page of rows. Returns its new cursor, or None if it was
+        purged."""
         ordinal, known = want.ordinal, want.known
         for _ in range(RESTARTS_MAX):
             cursor = None if response.batch is None else response.batch.cursor
@@ -432,8 +447,8 @@ class ShardCopy:
         raise BackupFailed("A context keeps losing files; try again.")
 
     async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
-        """Write this batch, the following ones, and the files that came after `known`. Returns
-        False if their rows are gone."""
+        """Write a context's remaining pages, and the files added since the cursor `known`. Returns
+        False if the context or a file was removed in the meantime."""
         header = None if response.batch is None else response.batch.header
         if header is None:
             return False
@@ -471,8 +486,8 @@ class ShardCopy:
         return True
 
     async def _add_archived(self, batch: BackupBatch) -> bool:
-        """Write the messages of a batch, with those from the archive in between. Its other rows
-        remain in it. Returns False if the context is gone."""
+        """Fill the gaps in a batch's messages from the archive, writing the messages in order. Rows
+        that are not written yet stay in `batch`. Returns False if the context was purged."""
         hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
             while hot and hot[0][0] < first:
@@ -495,7 +510,7 @@ class ShardCopy:
         return True
 
     async def _discard(self, ordinal: int) -> None:
-        """Remove the batches of the newest context from the new layer."""
+        """Remove the rows of a partly copied context, so that it can be copied again."""
         await self._writer.flush(is_whole=False)
         layers = await without_contexts(self._uploads, [self._writer.layer], [ordinal])
         self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
@@ -508,7 +523,8 @@ class ShardCopy:
 
 
 class _KnownCursors:
-    """The cursors of a base, by ascending ordinal. It adds those that are passed over to `gone`."""
+    """Steps through the contexts of the earlier backup in order. Skipped contexts no longer exist
+    in the shard, and are added to `gone`."""
 
     def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
         self._cursors = cursors
@@ -516,7 +532,8 @@ class _KnownCursors:
         self._next: BackupCursor | None = None
 
     async def take(self, ordinal: int | None) -> BackupCursor | None:
-        """The cursor of a context, if there is one. None passes over all that are left."""
+        """Advance to the context with this number, and return its cursor if the earlier backup has
+        one. Pass None to skip all remaining contexts."""
         while (cursor := self._next or await anext(self._cursors, None)) is not None:
             if ordinal is not None and cursor.ordinal > ordinal:
                 self._next = cursor
@@ -529,7 +546,8 @@ class _KnownCursors:
 
 
 def _intact(shard: ShardBackup, lost: set[str]) -> ShardBackup:
-    """The layers below the first one with a lost object. They are the shard at an earlier time."""
+    """Keep a shard's incremental layers up to the first damaged one. They are still a valid, older
+    copy of the shard."""
     layers = []
     for layer in shard.layers:
         if any(one.path in lost for one in layer):

@@ -1,7 +1,7 @@
-"""Where backups are stored: a folder, S3, GCS or Azure, by obstore.
+"""Accesses the storage for backups through obstore: a local folder, S3, GCS or Azure.
 
-Only plain puts, gets, listings and deletes are used. A store must show a file to a get as soon as
-its put has returned. Its listings may be incomplete, and its gets may return wrong bytes.
+Only plain puts, gets, listings and deletes are used. The store must provide read-after-write
+consistency. Its listings may be incomplete, and its gets may return wrong bytes.
 """
 
 import asyncio
@@ -27,11 +27,13 @@ RETRY_S: Final = 60.0
 """How long a request is repeated while the store is unreachable or fails."""
 
 FIRST_RETRY_S: Final = 3.0
-"""The same until it has responded once. A wrong endpoint or certificate is so reported soon."""
+"""The shorter retry period used until the store first responds, so that a wrong endpoint or
+certificate is reported quickly."""
 
 _SCHEMES: Final = ("s3", "gs", "az")
 _MISTYPED: Final = re.compile(r"(?i)(s3|gs|az)(:|//)|\s*$")
-"""As a folder, these would put a backup on the local disk unnoticed. An unset variable is empty."""
+"""Matches mistyped bucket URLs, and the empty string of an unset variable. Taken as folder names,
+these would silently put the backup on the local disk."""
 _ENDPOINTS: Final = (
     "AWS_ENDPOINT_URL_S3",
     "AWS_ENDPOINT_URL",
@@ -48,17 +50,17 @@ class NoFolder(BackupRefused):
 
 
 class FileInfo(NamedTuple):
-    """A file of a destination."""
+    """The path, size and modification time of a file in a backup destination."""
 
     path: str
     bytes: int
     modified_at_ms: int
-    """By the clock of the store."""
+    """When the file was written, in Unix milliseconds by the storage service's clock."""
 
 
 class Destination:
-    """The files below one URL. Methods raise `BackupFailed`, and `BackupRefused` if the store
-    rejects the credentials."""
+    """A folder or bucket that stores backups. Methods raise `BackupFailed`, or `BackupRefused` if a
+    retry cannot help, as with wrong credentials."""
 
     def __init__(
         self,
@@ -67,19 +69,20 @@ class Destination:
         secrets: tuple[str, ...] = (),
         first: "ObjectStore | None" = None,
     ) -> None:
-        """`secrets` are removed from all messages. `first` is used until a request succeeds."""
+        """`secrets` are redacted from error messages. `first` is a client with a shorter retry
+        period, which is used until a request succeeds."""
         self.url = url
         self._store = store if first is None else first
         self._later_store = store
         self._secrets = secrets
 
     def adopt(self, other: "Destination") -> None:
-        """Send further requests as `other` does, which has the same URL and newer credentials."""
+        """Switch to the newer credentials of `other`, which must have the same URL."""
         self._store, self._later_store = other._store, other._later_store
         self._secrets = tuple({*self._secrets, *other._secrets})
 
     async def put(self, path: str, data: bytes) -> None:
-        """Write a file, durably, and whole or not at all."""
+        """Write a file atomically and durably."""
         with self._errors(f"write {path} to"):
             # A multipart upload that is killed would leave parts which no listing shows.
             await self._store.put_async(path, data, use_multipart=False)
@@ -99,7 +102,7 @@ class Destination:
         return None
 
     async def files(self, folder: str) -> AsyncIterator[FileInfo]:
-        """The files below a folder, in any order. Some may be omitted."""
+        """List the files under a folder, in any order. The store's listing may be incomplete."""
         with self._errors("list"):
             async for page in self._store.list(folder, chunk_size=1000):
                 for meta in page:
@@ -111,7 +114,8 @@ class Destination:
             await self._store.delete_async(path)
 
     async def delete_partial_files(self, folder: str) -> None:
-        """Remove what killed puts left directly in a folder. No put may be running there."""
+        """Delete the temporary files that interrupted writes left in a folder. No write may be
+        running there. Only local folders have such files."""
 
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
@@ -144,7 +148,8 @@ class Destination:
 
 
 class Folder(Destination):
-    """A folder of this machine. obstore syncs nothing there, and hides its partial files."""
+    """A backup destination on the local disk. Adds what obstore omits there: fsync, and the removal
+    of partly written files."""
 
     def __init__(self, root: Path) -> None:
         super().__init__(LocalStore(root), str(root))
@@ -157,12 +162,14 @@ class Folder(Destination):
 
     async def delete_partial_files(self, folder: str) -> None:
         with self._errors(f"clean {folder} in"):
+            # obstore writes to NAME#NUMBER, and then renames the file.
             for partial in (self._root / folder).glob("*#*"):
                 partial.unlink(missing_ok=True)
         with suppress(OSError):
             (self._root / folder).rmdir()  # only if it is empty
 
     def _sync(self, path: Path) -> None:
+        # A new file is durable only once the directories that lead to it are synced too.
         for each in (path, *path.parents):
             descriptor = os.open(self._root / each, os.O_RDONLY)
             try:
@@ -180,9 +187,8 @@ def open_destination(
 ) -> Destination:
     """Open a folder, or an `s3://`, `gs://` or `az://` URL. `create` makes a missing folder.
 
-    obstore reads credentials and endpoints from the environment of the process, which
-    `environment` must be. `credentials` replace its variables of the same names. Raises
-    `BackupRefused`.
+    `environment` must be the process's own, because obstore reads credentials and endpoints from
+    there. `credentials` override variables of the same names. Raises `BackupRefused`.
     """
     scheme, is_url, rest = url.partition("://")
     is_folder = scheme == "file" if is_url else not _MISTYPED.match(url)
@@ -218,8 +224,8 @@ def open_destination(
 
 
 def _is_known(url: str, variable: str) -> bool:
-    """Whether the store has this setting. obstore ignores other variables of the environment, but
-    refuses them as arguments."""
+    """Return whether obstore knows a setting for this kind of store. It ignores unknown environment
+    variables, but rejects unknown arguments."""
     config: Any = {variable: ""}
     try:
         from_url(url, config=config)

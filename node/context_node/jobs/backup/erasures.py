@@ -1,15 +1,14 @@
-"""Keeps the audit events of clusters in a destination, and finds the erasures that a restore must
-repeat.
+"""Saves audit events next to the backups, so that a restore can repeat later erasures.
 
     erasures/CLUSTER/RANDOM    records of erasures with their SHA-256; never changed or pruned
-    erasures/CLUSTER/index     the names of these files, and how far they go in each shard
-    audit/CLUSTER/calls/       the same for the events of calls
-    audit/CLUSTER/restored/    and for the events that the cluster got from its own restore
+    erasures/CLUSTER/index     the names of these files, and the last saved event of each shard
+    audit/CLUSTER/calls/       events of administrative calls, in the same layout
+    audit/CLUSTER/restored/    events that the cluster inherited when it was restored
 
-Only `erasures` decides what is erased. It has no event that a restore has brought.
+Only the folder `erasures` decides what a restore erases. It has no inherited events.
 
-A save replaces the last file by a longer one until that is full. Saves need no lock: each index is
-complete in itself, so the loser of a race only makes the next save send some events again.
+Each save replaces the last file with a longer one, until that is full. Saves need no lock: each
+index is self-contained, so a race only makes the next save send some events again.
 """
 
 import secrets
@@ -31,10 +30,11 @@ from context_node.storage.databases.audit import RESTORED, NumberedEvent
 
 FOLDER: Final = "erasures"
 FILE_EVENTS: Final = 10_000
-"""Number of events with which a file is full."""
+"""Maximum number of audit events in one file."""
 
 PART_EVENTS: Final = 250
-"""Maximum number of events in one request, and so in one log entry, of a restore."""
+"""Maximum number of audit events that a restore sends in one request, which becomes one log
+entry."""
 
 _READS_MAX: Final = 5
 _UNKNOWN_CLUSTER: Final = "unknown"
@@ -45,18 +45,19 @@ T = TypeVar("T")
 class _Index(msgspec.Struct):
     full: list[str] = []
     last: str = ""
-    """The file that is not full."""
+    """The path of the newest file, if it has room for more events."""
     positions: dict[int, NumberedEvent] = {}
-    """By shard: the newest event in the files."""
+    """The newest saved event of each shard."""
 
 
 class KnownErasures:
-    """Records from any number of sources and clusters."""
+    """Collects records of erasures from any clusters, and finds those that apply to a restored
+    context."""
 
     def __init__(self) -> None:
         self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
         self.used_clusters: set[str] = set()
-        """The clusters with a record that `of` has matched."""
+        """The clusters whose erasures have applied to at least one context so far."""
 
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
@@ -67,11 +68,12 @@ class KnownErasures:
     def of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
     ) -> list[int]:
-        """The seqs to erase in a copy of a context, ascending; [0] if it is to be purged.
+        """Return the sorted seqs to erase from a backed-up context, or `[0]` to purge all of it.
 
-        Within the cluster of the copy, the incarnation distinguishes contexts with one id.
-        Across a restore, the time of creation does. An erasure from before the copy does not count
-        then: the restore in between has repeated it, or was told not to.
+        Ids can be reused, so the context's creation time must match the record's. An erasure of the
+        very context that was copied (same cluster and incarnation) always counts. Across a restore,
+        only an erasure after the copy counts: the restore has already repeated earlier erasures, or
+        was told not to.
         """
         if not self._by_subject:
             return []
@@ -97,8 +99,8 @@ async def group_events(
     *,
     is_restored: bool = False,
 ) -> AsyncIterator[NumberedEvent]:
-    """The events of an `EventsQuery` after `known`. All, if the group does not have that one: it
-    may have come from a volume snapshot."""
+    """Yield a shard's audit events after `known`. If the shard lacks that event, as after a
+    rollback to a volume snapshot, yield all its events."""
     read = partial(ShardReader(backup_input, shard).events, is_restored=is_restored)
     events = await read(known.number if known else RESTORED.start)
     if known is not None and events[:1] != [known]:
@@ -116,8 +118,8 @@ async def save_erasures(
     origin: Origin,
     on_notice: Callable[[str], None],
 ) -> int:
-    """Add the cluster's new audit events to the destination, the records of erasures first. Returns
-    the number of those. `on_notice` gets sentences for the user. Raises `BackupError`."""
+    """Save the cluster's new audit events in the destination, erasures first. Returns the number of
+    new erasures. `on_notice` gets messages for the user. Raises `BackupError`."""
     erasures, calls, restored = _folders(origin.cluster_id)
     save, shards = partial(_save, destination, backup_input, on_notice), range(origin.shards)
     count = await save(erasures, shards)
@@ -137,6 +139,7 @@ async def _save(
 ) -> int:
     index = await _read(destination, f"{folder}/index", _Index) or _Index()
     events = await _read(destination, index.last, list[AuditEvent]) if index.last else []
+    # The last file is missing or damaged. Forgetting the positions saves its events again.
     if events is None:
         index, events = _Index(index.full), []
     count = saved = 0
@@ -149,6 +152,7 @@ async def _save(
             index.full, index.last = [*index.full, path], ""
             events.clear()
         await destination.put(f"{folder}/index", _encode(index))
+        # The old file goes last, so that the index never names a deleted file after a crash.
         if replaced:
             await destination.delete(replaced)
 
@@ -173,8 +177,8 @@ async def _save(
 async def load_erasures(
     destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
 ) -> None:
-    """Add the records of all clusters in a destination to `known`. `cluster_ids` are also asked for
-    by name, in case a listing omits them. Raises `BackupError`."""
+    """Load the saved erasure records of all clusters into `known`. The folders of `cluster_ids` are
+    read even if the store's listing omits them. Raises `BackupError`."""
     listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
     async for file in destination.files(FOLDER):
         listed.setdefault(file.path.split("/")[1], set()).add(file.path)
@@ -190,9 +194,12 @@ async def load_trail(
     shards: int,
     on_notice: Callable[[str], None],
 ) -> dict[int, list[AuditEvent]]:
-    """The saved audit trail of clusters, divided among the groups of a `target` with this number
-    of shards: for each its newest `EVENTS_MAX`, the oldest first. The target's own events are left
-    out. A damaged file only makes a notice. Raises `BackupError`."""
+    """Load the saved audit events of the given clusters, and distribute them over `target`'s
+    shards.
+
+    Each shard gets its newest `EVENTS_MAX` events, oldest first. The target's own events are left
+    out. A damaged file causes only a notice. Raises `BackupError`.
+    """
     found: dict[AuditEvent, None] = {}  # Files may overlap.
     for folder in [each for name in sorted(cluster_ids) for each in _folders(name)]:
         paths = {file.path async for file in destination.files(folder)}
@@ -213,8 +220,8 @@ async def load_trail(
 
 
 def trail_parts(events: list[AuditEvent]) -> Iterator[tuple[int, int, list[AuditEvent]]]:
-    """The fields of the `RestoreEvents` of one group. There is at least one, which removes the
-    events of an earlier restore."""
+    """Split a shard's audit events into restore requests of (total, offset, events). There is
+    always at least one, because it clears the events of an earlier restore."""
     for skipped in range(0, len(events) or 1, PART_EVENTS):
         yield len(events), skipped, events[skipped : skipped + PART_EVENTS]
 
@@ -227,8 +234,8 @@ def _folders(cluster_id: str) -> tuple[str, str, str]:
 async def _saved_events(
     destination: Destination, folder: str, listed: set[str]
 ) -> AsyncIterator[list[AuditEvent]]:
-    """The events of each file that is `listed`, or that the folder's index names. Raises
-    `BackupDamaged` after the intact ones."""
+    """Yield the events of each file in `listed` or in the folder's index. If a required file is
+    missing or damaged, raises `BackupDamaged` after yielding the others."""
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.
         index = await _read(destination, index_path, _Index)
@@ -251,7 +258,7 @@ def _encode(value: object) -> bytes:
 
 
 async def _read(destination: Destination, path: str, kind: type[T]) -> T | None:
-    """The value in a file; None if that is missing or damaged."""
+    """Read and decode a file that begins with its SHA-256. None if it is missing or damaged."""
     data = await destination.get(path) or b""
     if sha256(data[32:]).digest() != data[:32]:
         return None

@@ -2,15 +2,15 @@
 
 
 class BackupError(Exception):
-    """The base of all."""
+    """The base class of all backup errors."""
 
 
 class BackupFailed(BackupError):
-    """The work failed, and a repeat may succeed."""
+    """A backup operation failed, but a retry may succeed."""
 
 
 class BackupRefused(BackupError):
-    """A repeat will not help."""
+    """A backup operation failed for a reason that a retry cannot fix."""
 
 
 class AccessDenied(BackupRefused):

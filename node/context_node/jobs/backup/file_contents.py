@@ -1,4 +1,4 @@
-"""Reads the verified content of a file: from a replica, or else from the object storage."""
+"""Reads and verifies files attached to messages, from a replica or from object storage."""
 
 import asyncio
 from collections.abc import (
@@ -19,14 +19,14 @@ from context_node.state.shard.file_state import (
 )
 
 PIECE_BYTES = 8 * CHUNK_BYTES
-"""Maximum size of one read of a content."""
+"""Maximum number of bytes to read from a file at once."""
 
 
 READ_TIMEOUT_S: Final = 10.0
 
 
 class Span(NamedTuple):
-    """The bytes [start, stop) of a content, within its size."""
+    """The byte range [start, stop) of the file with this digest. It must lie within the file."""
 
     digest: bytes
     size_bytes: int
@@ -35,13 +35,16 @@ class Span(NamedTuple):
 
 
 def is_corrupt_file(error: Exception) -> bool:
-    """Whether a read of a file, on any node, has failed because its content is wrong or lost."""
+    """Return whether an error, from this or another node, means that a file is corrupt or lost."""
     return isinstance(error, Unavailable) and "sha256" in error.details
 
 
 async def read_content(replica: Replica, bucket: Destination | None, span: Span) -> bytes | None:
-    """Verified bytes of a content; None if no context has it any more. Chunks are read without a
-    pause, so ask for about a megabyte at most. Raises `Unavailable`, also for a corrupt file."""
+    """Read and verify a byte range of a file. Returns None if no context has the file any more.
+
+    Local reads block the event loop, so ask for at most about a megabyte. Raises `Unavailable`,
+    including when the file is corrupt.
+    """
     digest, _, start, stop = span
     if start >= stop:
         return b""
@@ -67,7 +70,8 @@ async def read_content(replica: Replica, bucket: Destination | None, span: Span)
 async def _read_chunks(
     replica: Replica, bucket: Destination | None, span: Span, numbers: range
 ) -> Sequence[bytes | memoryview] | None:
-    """None if one of them is missing or corrupt. Raises `Unavailable`."""
+    """Read chunks of a file from the replica, or else from object storage. Returns None if any is
+    missing or corrupt. Raises `Unavailable`."""
     pending, stored, digest = replica.machine.changes.files, replica.store.files, span.digest
     chunks = []
     for number in numbers:

@@ -1,8 +1,8 @@
-"""The objects in which the object storage of files keeps contents, and the only way to read them.
+"""Encodes and reads attached files in object storage.
 
-In an object, each chunk of the content is followed by a CRC-32 of the file's digest, the chunk's
-number and its bytes. So a range is verified without the rest of the file, and a chunk of another
-file or position does not pass (H7).
+Each chunk of a file is followed by a CRC-32 of the file's digest, the chunk's number and its bytes.
+So a range can be verified without the rest of the file, and a chunk from another file or position
+is rejected (H7).
 """
 
 import zlib
@@ -18,7 +18,7 @@ _FRAME_BYTES: Final = CHUNK_BYTES + CHECKSUM_BYTES
 
 
 def encode_object(digest: bytes, chunks: Iterable[bytes]) -> bytes:
-    """The object for all chunks of a content, in order."""
+    """Encode a whole file for object storage, with a checksum after each chunk."""
     parts: list[bytes] = []
     for number, chunk in enumerate(chunks):
         parts += chunk, _checksum(digest, number, chunk)
@@ -28,8 +28,8 @@ def encode_object(digest: bytes, chunks: Iterable[bytes]) -> bytes:
 async def read_chunks(
     bucket: Destination, name: str, digest: bytes, size: int, numbers: range
 ) -> list[memoryview] | None:
-    """These chunks, at least one, of a content of `size` bytes. None if the object is missing, or
-    does not have them as they were written. Raises `BackupError` if the bucket cannot be read."""
+    """Read and verify a non-empty range of chunks from a file of `size` bytes. Returns None if the
+    object is missing or corrupt. Raises `BackupError` if the bucket cannot be read."""
     start = numbers.start * _FRAME_BYTES
     stop = min(numbers.stop * _FRAME_BYTES, size + chunk_count(size) * CHECKSUM_BYTES)
     try:

@@ -1,13 +1,13 @@
-"""The format of a backup: its manifest, and the rows in its objects.
+"""The format of a backup: its manifest, and the rows in its data files (objects).
 
-The manifest is a JSON file that describes a backup and names its objects with their hashes.
+The manifest is a JSON file that describes a backup and lists its objects with their hashes.
 
-The rows of a context are those of its state database, as they are packed there. A context is a
-sequence of batches. The first has its `Header`: all that can change. The other rows are only added
-or replaced, so a later backup has a new header and the rows behind the `BackupCursor` of the
-earlier one. After an erasure it has the whole context again.
+Rows keep the encoding of the shard's database. Each context is a sequence of batches, of which the
+first has a `Header` with all mutable state. So an incremental backup needs only a new header and
+the rows after the earlier backup's `BackupCursor`. After an erasure, the whole context is copied
+again.
 
-A test lists the tables and columns that a backup has, and compares them with the schema.
+A test compares the tables and columns in a backup with the database's schema.
 """
 
 from collections.abc import Iterator
@@ -26,36 +26,38 @@ from context_node.storage.migrations import DATA_FORMAT, FIRST_FORMAT, both_vers
 from context_windows.window.ranges import Range
 
 PackedMessage = tuple[int, bytes]
-"""(seq, the message as `packing.pack` returns it)."""
+"""A message's seq, and the message in its stored encoding."""
 
 PackedId = tuple[bytes, int, int, int, bytes]
-"""(hash of a message id, seq, version, estimate, digest)."""
+"""The row that deduplicates a message id: (hash of the id, seq, version, token estimate,
+digest)."""
 
 PackedKey = tuple[bytes, int, int, bytes, bytes]
-"""(hash of an idempotency key, number, at, digest, result)."""
+"""The row of an idempotency key: (hash of the key, number, time, request digest, stored result)."""
 
 
 class StoredObject(msgspec.Struct, frozen=True):
-    """A file with rows; see `layers.py`."""
+    """A manifest's reference to a data file, with its size and hash."""
 
     path: str
-    """In the destination."""
+    """The file's path, relative to the backup destination."""
     bytes: int
     sha256: str
 
 
 class RowsObject(StoredObject, frozen=True):
-    """An object with batches of contexts. It begins with their cursors."""
+    """A data file with rows of contexts. It begins with their `BackupCursor`s, which the next
+    backup can read without the rest."""
 
     cursors_bytes: int
     cursors_sha256: str
     first: int
-    """The ordinal of its first batch."""
+    """The number, within its shard, of the first context in the file."""
     last: int
 
 
 Layer = list[RowsObject]
-"""What one backup added to a shard, by ascending ordinal."""
+"""The data files that one backup added for a shard, ordered by context number."""
 
 
 class CorruptFile(msgspec.Struct, frozen=True):
@@ -66,48 +68,51 @@ class CorruptFile(msgspec.Struct, frozen=True):
 
 
 class ShardBackup(msgspec.Struct, frozen=True):
-    """The contexts of one shard."""
+    """One shard's entry in a backup's manifest."""
 
     layers: list[Layer] = []
-    """The oldest first."""
+    """The shard's data files, grouped into incremental layers, oldest first."""
     contexts: int = 0
     messages: int = 0
-    """The sum of the lengths of all histories."""
+    """The total number of messages in the shard's contexts."""
     applied_index: int = 0
-    """It has the effects of all log entries up to here."""
+    """The backup includes the effects of all Raft log entries up to this index."""
     clock_ms: int = 0
-    """No time in its rows is later."""
+    """The shard's clock at the end of the backup. No timestamp in its rows is later."""
     archive_id: str = ""
-    """The archive that the positions in its records refer to; empty without one."""
+    """The id of the Postgres archive that the shard used; empty if it had none."""
     void: list[int] = []
-    """Ordinals of the contexts that the next backup copies again: those with a corrupt file, and in
-    an unfinished backup those whose rows are not valid."""
+    """The numbers of the contexts that the next backup must copy from scratch, because they have a
+    corrupt file or an unfinished backup left their rows invalid."""
     corrupt_files: list[CorruptFile] = []
-    """Their contexts are complete otherwise. The layers may have the first chunks of them."""
+    """The files that could not be backed up, although their first chunks may be present. Their
+    contexts are otherwise complete."""
 
 
 class Versions(msgspec.Struct, frozen=True):
-    """The writer of some rows, and what their reader must understand."""
+    """The release that wrote a backup, and the data format and feature level needed to read it."""
 
     release: str = ""
     data_format: int = FIRST_FORMAT - 1
-    """See `storage/migrations.py`. The defaults are those of a development version."""
+    """The version of the storage format (`storage/migrations.py`). The default stands for an
+    unreleased development version."""
     feature_level: int = 1
 
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""By feature level, the data format of its release. Newer fields are not written at that level."""
+"""Maps earlier feature levels to their data formats. A cluster at such a level writes no newer
+fields, so the earlier release can read its backups."""
 
 
 def versions_at(level: int) -> Versions:
-    """What a reader needs for the backup of a cluster at this feature level."""
+    """Return the versions to record in the backup of a cluster at this feature level."""
     return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
 
 
 class Restored(msgspec.Struct, frozen=True):
-    """The restore with which a cluster began: the cluster that had made the backup, and the time of
+    """Records where a restored cluster came from: the cluster that made the backup, and the time of
     the restore in Unix milliseconds."""
 
     cluster_id: str
@@ -115,10 +120,11 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """A backup, or the progress of one that is not finished."""
+    """Describes a backup and lists its data files. An unfinished backup saves its progress in this
+    form."""
 
     id: str
-    """Unique. It begins with the time of the start, and ends with the name if one was given."""
+    """The backup's unique id: its start time, a random part, and its name if one was given."""
     name: str
     cluster_id: str
     restored: Restored | None = None
@@ -126,15 +132,16 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     started_at_ms: int
     finished_at_ms: int | None = None
     has_failed: bool = False
-    """Of an unfinished backup: whether it is known to have stopped."""
+    """Whether an unfinished backup is known to have stopped."""
     sent_bytes: int = 0
     """The size of the objects that this backup wrote."""
     warnings: list[str] = []
-    """Sentences about what may be missing. No backup builds on one that has any."""
+    """Notes for the user on data that may be missing. Later backups never build on a backup with
+    warnings."""
     seen: list[str] = []
-    """The ids of the other backups at its start, in case a listing omits one."""
+    """The ids of the backups that existed when this one began, in case a listing omits them."""
     policies: StoredObject | None = None
-    """None only while it is unfinished."""
+    """The data file with the named policies. None only in an unfinished backup."""
     shards: list[ShardBackup]
 
     @property
@@ -147,7 +154,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def bytes(self) -> int:
-        """The size of all its objects."""
+        """The total size of the backup's data files, including those shared with other backups."""
         return sum(one.bytes for one in self.objects())
 
     @property
@@ -156,14 +163,15 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def omissions(self) -> list[str]:
-        """Sentences about all that it lacks or may lack. With any, the backup is partial."""
+        """Notes for the user on everything that the backup lacks or may lack. Empty if it is
+        complete."""
         return self.warnings + [
             f"It lacks the file {file.sha256} of {file.context_id}, which was corrupt or missing."
             for file in self.corrupt_files
         ]
 
     def objects(self) -> Iterator[StoredObject]:
-        """All objects that it needs."""
+        """Yield all data files needed to restore the backup."""
         if self.policies is not None:
             yield self.policies
         for shard in self.shards:
@@ -172,11 +180,12 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Envelope(msgspec.Struct):
-    """With `_Stamp`, it must stay as it is: every release reads the versions of every backup."""
+    """The outer JSON of a manifest file. Never change it or `_Stamp`, because every release must be
+    able to read the versions of every backup."""
 
     format: int
     sha256: str
-    """Of the format, a colon, and `manifest` as it stands in the file."""
+    """The hash of the format number, a colon, and the exact bytes of `manifest`."""
     manifest: msgspec.Raw
 
 
@@ -185,14 +194,15 @@ class _Stamp(msgspec.Struct):
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """The content of its file."""
+    """Encode a manifest as a JSON file with a checksum."""
     body = msgspec.json.encode(manifest)
     number = manifest.versions.data_format
     return msgspec.json.encode(_Envelope(number, _hash(number, body), msgspec.Raw(body)))
 
 
 def decode_manifest(data: bytes, path: str) -> Manifest:
-    """Parse the file at `path`. Raises `BackupDamaged`, and as `check_versions`."""
+    """Parse and verify a manifest file. Raises `BackupDamaged`, or `BackupRefused` for an
+    unsupported version. `path` is used in these errors."""
     try:
         envelope = msgspec.json.decode(data, type=_Envelope)
         if envelope.sha256 != _hash(envelope.format, bytes(envelope.manifest)):
@@ -204,8 +214,8 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
 
 
 def check_versions(versions: Versions, what: str) -> None:
-    """Raises `BackupRefused` unless this release reads the rows of `what`. It reads those of all
-    earlier releases."""
+    """Raise `BackupRefused` unless this release can read data with these versions. All earlier
+    releases are supported. `what` names the data in the error."""
     if not FIRST_FORMAT <= versions.data_format <= DATA_FORMAT:
         numbers = "data format", versions.data_format, DATA_FORMAT
     elif versions.feature_level > NEWEST:
@@ -218,68 +228,73 @@ def check_versions(versions: Versions, what: str) -> None:
 
 
 class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How much of a context a backup has."""
+    """Records how far a context is backed up, so that the next backup copies only what is new."""
 
     ordinal: int
     digest: bytes
-    """Changes whenever any row of the context does."""
+    """A hash that changes whenever the context does."""
     anchor: bytes
-    """Identifies the context and its last rewrite."""
+    """A hash of the context's identity, erasures and last window change, which shows whether the
+    context still descends from the backed-up state."""
     checksum: bytes
-    """Of message `sealed_seq`; empty if the database did not have it."""
+    """The checksum of the last finalized message (`sealed_seq`); empty if only the archive had
+    it."""
     sealed_seq: int
     version: int
     key_number: int
     preamble_revision: int
     messages: int
-    """The length of its history."""
+    """The number of messages in the context."""
     patched_revision: int = 0
 
 
 class Header(msgspec.Struct, array_like=True, gc=False):
-    """The rows of a context that change. A newer header replaces an older one."""
+    """The mutable state of a context in a backup. A newer header replaces an older one."""
 
     context: ContextRow
     preamble: bytes | None = None
-    """The record in `preambles`; None if there is none, or if an older header has it."""
+    """The context's encoded instructions and tools. None if it has none, or if they are unchanged
+    since an older header."""
     unsealed: list[PackedMessage] = []
     unsealed_ids: list[PackedId] = []
-    """The messages from the first open one on, and their ids."""
+    """The id rows of the `unsealed` messages, which are the first streaming message and all later
+    messages."""
     files: list[tuple[bytes, HeldFile]] = []
-    """All its files, with their digests."""
+    """The digest and description of each of the context's files."""
 
 
 class BackupBatch(msgspec.Struct, array_like=True, gc=False):
-    """Rows of one context."""
+    """A batch of one context's database rows in a backup."""
 
     ordinal: int
-    """Of the context in the shard that was backed up."""
+    """The context's number within the shard that was backed up."""
     header: Header | None = None
-    """Only in the first batch."""
+    """The context's mutable state. Only its first batch has this."""
     messages: list[PackedMessage] = []
-    """Ascending, also from batch to batch."""
+    """Messages in order of seq, continuing from the previous batch."""
     message_ids: list[PackedId] = []
     keys: list[PackedKey] = []
-    """A later row replaces an earlier one with the same hash."""
+    """Idempotency keys. A later row replaces an earlier row with the same hash."""
     rewrites: list[RewriteRow] = []
     missing: list[Range] = []
     """Seqs (inclusive) of messages that only the archive has. Empty in an online backup."""
     cursor: BackupCursor | None = None
-    """Comes with `header`."""
+    """How far the context is backed up. Only its first batch has this."""
     patched: list[PatchedRow] = []
-    """All that changed since the last cursor. A later row replaces an earlier one with its seq."""
+    """The messages' metadata changes since the previous backup. A later row replaces an earlier row
+    with the same seq."""
     chunks: list[tuple[bytes, int, bytes]] = []
-    """(digest, number, data) of its files, those of one file in order. Each context has its own
-    copy, so that its removal from a backup concerns no other."""
+    """File contents as (digest, chunk number, data), in order within each file. Contexts share no
+    chunks, so removing one context from a backup affects no other."""
 
 
 class Policies(NamedTuple):
     """The named policies of a cluster, including deleted ones."""
 
     system: list[PolicyRow]
-    """The originals."""
+    """The authoritative policies, from the shard with the cluster's metadata."""
     shards: list[list[PolicyRow]]
-    """The copies of each shard, which know the sizes of preambles by tokenizer."""
+    """Each shard's copies of the policies, which add the token counts of instructions and tools."""
 
 
 def _hash(version: int, body: bytes) -> str:

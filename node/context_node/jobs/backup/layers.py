@@ -1,14 +1,14 @@
-"""Writes, reads and rewrites the layers of a backup, and the objects of which they consist.
+"""Writes, reads and merges layers: the data files (objects) that each backup adds for a shard.
 
 Every read checks a hash from the manifest. An object with rows is two Zstandard frames of
-MessagePack: the cursors of its contexts, then its batches. The next backup reads only the first.
-The object with the policies is one such frame.
+MessagePack: the cursors of its contexts, then its batches. The next backup reads only the first
+frame. The object with the policies is a single frame.
 
-To read a shard, its layers are merged by ordinal, with one object of each in memory. Invariant of a
-manifest: all batches in its objects are valid. None belongs to a context that is gone.
+To read a shard, its layers are merged by context number, with one object of each in memory.
+Invariant: a manifest's objects have only valid batches, and none of a purged context.
 
-Layers are rewritten to remove contexts from them, and to keep their number small. The old objects
-stay for the backups that name them.
+Layers are rewritten to remove contexts, and to keep their number small. The old objects stay for
+the backups that still list them.
 """
 
 import asyncio
@@ -38,11 +38,11 @@ from context_node.jobs.backup.format import (
 from context_node.state.shard.context import read_meta
 
 OBJECT_BYTES: Final = 2 << 20
-"""An object ends with the context that brings it to this size, before compression. At twice the
-size it ends within a context."""
+"""Target size of a data file before compression. A file ends between two contexts, unless it
+reaches twice this size."""
 
 OBJECTS: Final = "objects"
-"""The folder that has a folder of objects for each backup that wrote some."""
+"""The folder for data files, with a subfolder for each backup that wrote any."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _cursors = msgspec.msgpack.Decoder(list[BackupCursor])
@@ -52,11 +52,11 @@ _batch = msgspec.msgpack.Decoder(BackupBatch)
 Item = TypeVar("Item", BackupCursor, BackupBatch)
 
 LAYERS_MAX: Final = 12
-"""A reader has an object of each layer in memory."""
+"""Maximum number of incremental layers per shard. A reader keeps one file of each in memory."""
 
 
 class Uploads:
-    """Writes the objects of one backup, each under a name that was never used."""
+    """Uploads the data files of one backup, each under a new random name."""
 
     def __init__(
         self, destination: Destination, backup_id: str, object_bytes: int = OBJECT_BYTES
@@ -67,7 +67,7 @@ class Uploads:
         self._folder = f"{OBJECTS}/{backup_id}"
 
     async def put(self, data: bytes) -> StoredObject:
-        """Write an object."""
+        """Upload a data file, and return its path, size and hash."""
         path = f"{self._folder}/{secrets.token_hex(8)}"
         await self.destination.put(path, data)
         self.sent_bytes += len(data)
@@ -75,20 +75,22 @@ class Uploads:
 
 
 class LayerWriter:
-    """Collects batches, by ascending ordinal, into the objects of a layer."""
+    """Packs batches of rows into data files and uploads them. Batches must be ordered by context
+    number."""
 
     def __init__(self, uploads: Uploads, written: Sequence[RowsObject] = ()) -> None:
         self.layer: Layer = list(written)
-        """The objects that are written."""
+        """The data files uploaded so far."""
         self.cut: list[int] = []
-        """The ordinal of the context that they may have only partly, if there is one."""
+        """The number of the context that may be only partly uploaded, or an empty list."""
         self._uploads = uploads
         self._cursors: list[BackupCursor] = []
         self._batches: list[msgspec.Raw] = []
         self._bytes = self._first = self._last = 0
 
     async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
-        """Add a batch, and take its cursor away. `is_last`: it is known to end its context."""
+        """Buffer a batch, and upload the file when it is full. Clears `batch.cursor`, which is
+        stored separately. `is_last` means that this is the context's last batch."""
         size = self._uploads.object_bytes
         if batch.header is not None and self._bytes >= size:
             await self.flush()
@@ -105,7 +107,8 @@ class LayerWriter:
             await self.flush(is_whole=is_last)
 
     async def flush(self, *, is_whole: bool = True) -> None:
-        """Write the collected batches. `is_whole`: the last one ends its context."""
+        """Upload the buffered batches as one file. Pass `is_whole=False` if the last context is
+        incomplete."""
         if not self._batches:
             return
         cursors = zstandard.compress(_encode(self._cursors))
@@ -122,18 +125,19 @@ class LayerWriter:
 
 
 async def read_object(destination: Destination, one: StoredObject) -> bytes:
-    """The content of an object. Raises `BackupDamaged`."""
+    """Download a data file and verify its hash. Raises `BackupDamaged`."""
     return await _checked(destination, one.path, None, one.sha256)
 
 
 async def read_cursors(destination: Destination, one: RowsObject) -> list[BackupCursor]:
-    """The cursors of the contexts whose header is in an object. Raises `BackupDamaged`."""
+    """Download only the cursors of a data file, which say how far each context is backed up. Raises
+    `BackupDamaged`."""
     data = await _checked(destination, one.path, one.cursors_bytes, one.cursors_sha256)
     return _cursors.decode(zstandard.decompress(data))
 
 
 async def read_rows(destination: Destination, one: RowsObject) -> Iterator[BackupBatch]:
-    """The batches in an object, decoded one by one. Raises `BackupDamaged`."""
+    """Download a data file, and decode its batches lazily. Raises `BackupDamaged`."""
     data = memoryview(await read_object(destination, one))
     cursors = _cursors.decode(zstandard.decompress(data[: one.cursors_bytes]))
     batches = _encoded_batches.decode(zstandard.decompress(data[one.cursors_bytes :]))
@@ -141,7 +145,7 @@ async def read_rows(destination: Destination, one: RowsObject) -> Iterator[Backu
 
 
 def encode_policies(policies: Policies) -> bytes:
-    """The content of the object with the policies."""
+    """Encode the named policies as a compressed data file."""
     return zstandard.compress(_encode(policies))
 
 
@@ -153,10 +157,10 @@ async def read_policies(destination: Destination, manifest: Manifest) -> Policie
 
 
 async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIterator[BackupBatch]:
-    """All rows of a shard's contexts, by ascending ordinal. Raises `BackupError`.
+    """Yield all rows of a shard's backup for a restore, context by context. Raises `BackupError`.
 
-    Only the first batch of a context has a header, with its preamble if it has one. The open
-    messages and their ids are among the rows, not in the header. Forgotten keys are left out.
+    Only a context's first batch has a header, which includes its instructions and tools. Streaming
+    messages move from the header to a final batch. Expired idempotency keys are left out.
     """
     opened: BackupBatch | None = None
     keys_from = keys_since_ms = 0
@@ -177,7 +181,8 @@ async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIte
 async def merged_batches(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupBatch]:
-    """The batches of these layers as one layer: each context's newest header, then all rows."""
+    """Merge incremental layers. For each context, yield its newest header and then the rows of all
+    layers."""
     readers = [await _LayerReader.open(one, partial(read_rows, destination)) for one in layers]
     while leading := _leading(readers):
         firsts = [first for _, first in leading]
@@ -185,7 +190,8 @@ async def merged_batches(
         for older in reversed(firsts):
             if header is not None and header.preamble is None and older.header is not None:
                 header.preamble = older.header.preamble
-        # An older layer may have the file of an open message too, or one that it has lost since.
+        # An older layer may have a duplicate of a streaming message's file, or a file that was
+        # removed since. So only the next expected chunk of each current file passes.
         due = dict.fromkeys((digest for digest, _ in header.files), 0) if header else {}
         for reader, first in leading:
             while (batch := reader.item) is not None and batch.ordinal == first.ordinal:
@@ -198,7 +204,7 @@ async def merged_batches(
 async def merged_cursors(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupCursor]:
-    """The newest cursor of each context in these layers, by ascending ordinal."""
+    """Yield how far each context is backed up in these layers, ordered by context number."""
     readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
     while leading := _leading(readers):
         yield leading[-1][1]
@@ -207,7 +213,8 @@ async def merged_cursors(
 
 
 class _LayerReader(Generic[Item]):
-    """A position in a layer. `item` is None at its end."""
+    """Steps through a layer, downloading one file at a time. `item` is the current item, or None at
+    the end."""
 
     def __init__(
         self, layer: Layer, read: Callable[[RowsObject], Awaitable[Iterable[Item]]]
@@ -235,7 +242,8 @@ class _LayerReader(Generic[Item]):
 async def without_contexts(
     uploads: Uploads, layers: Sequence[Layer], ordinals: Sequence[int]
 ) -> list[Layer]:
-    """The layers without any row of these contexts. Raises `BackupError`."""
+    """Return the layers without the given contexts, uploading new copies of the affected files.
+    Raises `BackupError`."""
     ascending, gone = sorted(ordinals), set(ordinals)
 
     async def has_any(one: RowsObject) -> bool:
@@ -254,6 +262,7 @@ async def without_contexts(
             if not await has_any(one):
                 await writer.flush()
                 writer.layer.append(one)
+            # An object with only the removed context is dropped without being read.
             elif one.first < one.last:
                 for batch in await read_rows(uploads.destination, one):
                     if batch.ordinal not in gone:
@@ -265,10 +274,10 @@ async def without_contexts(
 
 
 async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Layer]:
-    """At most `LAYERS_MAX` layers with the same content. Raises `BackupError`.
+    """Merge the newest layers until at most `LAYERS_MAX` remain. Raises `BackupError`.
 
-    The newest layers are merged, from the oldest one that is no larger than all behind it. So a row
-    is sent again only a few times, as in a size-tiered log-structured merge tree.
+    The merge starts at the oldest layer that is no larger than all later layers together. So a row
+    is uploaded again only a few times, as in a size-tiered log-structured merge tree.
     """
     kept = [layer for layer in layers if layer]
     if len(kept) <= LAYERS_MAX:
@@ -305,7 +314,8 @@ def _with_cursors(
 
 
 def _is_due(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
-    """Whether it is the next chunk of a file. If so, `due` gets the number after it."""
+    """Return whether `chunk` is the next expected chunk of its file, and if so advance the file's
+    counter in `due`."""
     digest, number, _ = chunk
     if due.get(digest) != number:
         return False
@@ -320,7 +330,8 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
 
 
 def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
-    """The readers at the lowest ordinal with their items, the oldest layer first."""
+    """Return the readers whose current item has the lowest context number, with their items, oldest
+    layer first."""
     present = [(reader, reader.item) for reader in readers if reader.item is not None]
     if len(present) < 2:
         return present

@@ -1,9 +1,10 @@
-"""Reads a state database for a backup, a page at a time.
+"""Reads a shard's database for a backup, one page of results at a time.
 
     response: bytes = read_page(connection, RowsQuery([Want(ordinal=7)]))
 
-Each page is one short read transaction. A context that needs several is still that of one moment:
-its header is read with the first page, and later ones have only rows that were final by then.
+Each page is one short read transaction. A context that spans several pages is still a consistent
+snapshot: its mutable state is read with the first page, and later pages have only rows that were
+final by then.
 
 The pages come from a `BackupInput`: the nodes of a cluster, or their data directories.
 """
@@ -48,7 +49,7 @@ from context_node.storage.databases.rows import ContextRow, PolicyRow, machine_r
 from context_node.storage.databases.tables import CONTEXTS, PATCHED, read_applied
 
 PAGE_BYTES: Final = 32 << 10
-"""A page ends with the row that brings it to this size."""
+"""Target size of a page of rows. The last row may exceed it."""
 
 FILE_PAGE_BYTES: Final = 2 * CHUNK_BYTES
 
@@ -59,12 +60,13 @@ LISTED_MAX: Final = 1_000
 """Maximum number of contexts in a page of the listing."""
 
 _ROW_BYTES: Final = 64
-"""What a row counts besides its large value."""
+"""The overhead added to each row's payload when measuring a page."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
 
 Listing = list[tuple[int, bytes]]
-"""(ordinal, `BackupCursor.digest`), ascending. Empty after the last context."""
+"""A page of (context number, hash of its state), in ascending order. Empty after the last
+context."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -92,7 +94,8 @@ Result = TypeVar("Result")
 
 
 class Remainder(msgspec.Struct, array_like=True):
-    """The rows of a context that are still to be read: those after these positions, up to `end`."""
+    """Says where to continue reading a context that did not fit in one page: after these positions,
+    up to `end`."""
 
     end: BackupCursor
     seq: int
@@ -100,40 +103,44 @@ class Remainder(msgspec.Struct, array_like=True):
     ids_after_seq: int
     keys_after_number: int
     id: bytes | None = b""
-    """The hash of the last message id; None after all."""
+    """The hash of the last message id that was read; None once all are read."""
     key: bytes | None = b""
 
 
 class Want(msgspec.Struct, frozen=True, array_like=True):
-    """A context to read."""
+    """A request for the rows of one context, identified by its number in the shard."""
 
     ordinal: Number
     known: BackupCursor | None = None
-    """What the backup has of it already."""
+    """How far an earlier backup has the context. Only newer rows are read."""
     remainder: Remainder | None = None
-    """From the page before."""
+    """Where to continue, as returned with the previous page."""
 
 
 class StateQuery(msgspec.Struct, frozen=True, tag="state"):
-    """Asks for the `ShardState`."""
+    """Requests a shard's log position, clock and policies, as a `ShardState`."""
 
 
 class ListQuery(msgspec.Struct, frozen=True, tag="list"):
-    """Asks for a `Listing` of the first contexts with an ordinal in (after, below)."""
+    """Requests a page of the contexts whose numbers lie strictly between `after` and `below`."""
 
     after: Number
     below: Number
 
 
 class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
-    """Asks for a `RowsResponse` to each of the first wants, at least one."""
+    """Requests the rows of several contexts. The response covers as many as fit in a page, at least
+    one."""
 
     wants: Annotated[list[Want], msgspec.Meta(min_length=1, max_length=WANTS_MAX)]
 
 
 class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
-    """Asks for the first of the trimmed messages [first, last] of a context, as a list of
-    `PackedMessage`. It is empty if the input has no archive, and None if the context is gone."""
+    """Requests a page of a context's messages in [first, last] from the Postgres archive.
+
+    The response is a list of `PackedMessage`: empty without an archive, and None if the context was
+    purged.
+    """
 
     ordinal: Number
     first: Number
@@ -141,9 +148,11 @@ class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
 
 
 class FileQuery(msgspec.Struct, frozen=True, tag="file"):
-    """Asks for the bytes [start, start + `FILE_PAGE_BYTES`) of a file of a context, or fewer at its
-    end. None if the context no longer has the file, and empty if its content is corrupt.
-    `read_page` does not respond to this."""
+    """Requests up to `FILE_PAGE_BYTES` of a context's file, from offset `start`.
+
+    The response is None if the context no longer has the file, and empty if the file is corrupt.
+    `read_page` does not handle this query.
+    """
 
     ordinal: Number
     digest: bytes
@@ -151,8 +160,8 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
 
 
 class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
-    """Asks for the first audit events from this number on, as a list of `NumberedEvent`: the
-    group's own, or those that a restore has brought. A shard's own are its records of erasures."""
+    """Requests a page of a shard's audit events from number `first`, as a list of `NumberedEvent`.
+    `is_restored` selects the events inherited in a restore instead of the shard's own."""
 
     first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
     is_restored: bool = False
@@ -161,11 +170,11 @@ class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
-"""The arguments of `BackupInput.ask`, as a node receives them."""
+"""A backup's request to a node: the shard, the query, and the minimum applied log index."""
 
 
 class ShardState(msgspec.Struct, frozen=True):
-    """What a state database has besides its contexts."""
+    """The shard-wide state that a backup needs besides the contexts."""
 
     applied_index: int
     next_ordinal: int
@@ -173,23 +182,24 @@ class ShardState(msgspec.Struct, frozen=True):
     archive_id: str
     policies: list[PolicyRow]
     erased_messages: int
-    """Changes with each erasure of a message."""
+    """A counter of erased messages, by which a backup notices erasures while it runs."""
 
 
 class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
-    """The next rows of a context."""
+    """One page of a context's rows, read for a backup."""
 
     batch: BackupBatch | None
-    """None if the context is gone."""
+    """The rows, or None if the context was purged."""
     is_continuation: bool = False
-    """Of a first batch: whether it adds to the known cursor. If not, the known rows are void."""
+    """Whether a context's first page extends the earlier backup. If not, the earlier rows must be
+    discarded."""
     remainder: Remainder | None = None
-    """If more rows follow. Only the last response of a page has one."""
+    """Where to continue if the context has more rows. Only a page's last response can have this."""
 
 
 def read_page(connection: apsw.Connection, query: Query) -> bytes:
-    """The encoded response to a query. Blocks. Raises `apsw.Error`, and `BackupRefused` if the
-    database lacks a message."""
+    """Run a backup's query and return the encoded response. This call blocks. Raises `apsw.Error`,
+    or `BackupRefused` if the database lacks a message."""
     with connection:
         result: object
         match query:
@@ -213,12 +223,12 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
 
 
 def encode_response(applied_index: int, result: object) -> bytes:
-    """A result with the index of the newest entry that it knows of, as MessagePack."""
+    """Encode a query's result as MessagePack, with the log index at which it was read."""
     return _encode((applied_index, result))
 
 
 class _Page:
-    """Reads rows until it is full."""
+    """Reads the rows of contexts until they fill one page of `PAGE_BYTES`."""
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._execute = connection.execute
@@ -254,8 +264,8 @@ class _Page:
         return RowsResponse(batch, known is not None, None if is_done else remainder)
 
     def _continues(self, row: ContextRow, meta: ContextMeta, known: BackupCursor) -> bool:
-        """Whether the context has grown from the known state. It has not after an erasure, and
-        may not have if its directory came from a volume snapshot."""
+        """Return whether the context has only grown since the earlier backup, so that it can be
+        copied incrementally. An erasure or a rollback to a volume snapshot breaks that."""
         anchor, checksum = self._anchor(row, meta, known.sealed_seq, known.version)
         return (
             anchor == known.anchor
@@ -310,7 +320,8 @@ class _Page:
     def _patched(
         self, ordinal: int, meta: ContextMeta, known: BackupCursor | None
     ) -> list[PatchedRow]:
-        """All in the first page, because a later one would find them changed."""
+        """Read the metadata changes since the earlier backup. They all go in the first page,
+        because they may change again before a later page is read."""
         after = 0 if known is None else known.patched_revision
         if meta.rows.patched_revision == after:
             return []
@@ -319,7 +330,8 @@ class _Page:
         return rows
 
     def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
-        """Add rows to the batch, and advance the remainder. Returns whether it is at the end."""
+        """Add rows to the batch until the page is full, and advance `remainder`. Returns whether
+        the context is complete."""
         ordinal, end = batch.ordinal, remainder.end
         if remainder.seq < end.sealed_seq:
             span = rowid(ordinal, remainder.seq), rowid(ordinal, end.sealed_seq)
@@ -374,17 +386,17 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class BackupInput(Protocol):
-    """The state databases of a cluster."""
+    """The source of a backup's data: a running cluster, or the databases of stopped nodes."""
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        """`read_page` of a database that has applied entry `index_min`; with None, all
-        entries that were acknowledged before the call. Raises `BackupError`."""
+        """Run a query on a replica that has applied log entry `index_min`, and return the encoded
+        response. None requires all writes acknowledged before the call. Raises `BackupError`."""
         ...
 
 
 class ShardReader:
-    """Asks an input about one shard; the query types describe the results. Any replica may
-    respond, but no response is older than the one before. Methods raise `BackupError`."""
+    """Queries one shard for a backup. Any replica may respond, but never with an older state than
+    the previous response had. Methods raise `BackupError`."""
 
     def __init__(self, backup_input: BackupInput, shard: int) -> None:
         self._input = backup_input
@@ -392,7 +404,7 @@ class ShardReader:
         self._index: int | None = None
 
     async def state(self) -> ShardState:
-        """The first call sees all writes that were acknowledged before it."""
+        """Read the shard-wide state. The first call sees all writes acknowledged before it."""
         return await self._ask(StateQuery(), tuple[int, ShardState])
 
     async def listing(self, after: int, below: int) -> Listing:
@@ -442,7 +454,8 @@ def _digest(values: tuple[Any, ...]) -> bytes:
 
 
 def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
-    """The seqs in (after, last] that the batch lacks. They must be trimmed."""
+    """Yield the ranges of seqs in (after, last] that the batch lacks. Raises `BackupRefused` for a
+    gap after `trimmed_seq`, because only earlier messages have moved to the archive."""
     for seq in [*(seq for seq, _ in batch.messages), last + 1]:
         if seq > after + 1:
             if seq - 1 > trimmed_seq:

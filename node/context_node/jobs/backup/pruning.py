@@ -1,8 +1,8 @@
-"""Removes backups, and then the objects that no backup needs.
+"""Removes old backups, and then the data files that no backup needs.
 
-It may run beside backups and other prunes. It removes the files of a backup first, and only then
-looks which objects the others name. A new backup names its base's objects first, and only then
-looks whether the base still exists. So one of the two notices the other.
+Pruning may run concurrently with backups and other prunes. It deletes a manifest first, and only
+then checks which files are still needed. A new backup claims the files that it reuses first, and
+only then checks that their manifest still exists. So one of the two always notices the other.
 """
 
 import asyncio
@@ -17,20 +17,21 @@ from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.layers import OBJECTS
 
 SUPERSEDED_MS: Final = 60_000
-"""An unfinished backup is removed after this time without a sign of life, if a later one of its
-cluster is complete."""
+"""Idle time after which an unfinished backup is removed, if its cluster has completed a later
+backup."""
 
 ABANDONED_MS: Final = 24 * 3_600_000
-"""The same without a later one. Until then the next backup can continue it."""
+"""Idle time after which any unfinished backup is removed. Until then, the next backup can resume
+it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """Which complete backups of each cluster stay: those that either rule keeps, and always the
-    newest. Without a rule all stay.
+    """The rules for keeping each cluster's complete backups. A backup stays if either rule keeps
+    it, and the newest always stays. Without rules, all stay.
 
-    With `keep_for_ms`, the backups of a cluster's predecessors count as its own. A number alone
-    never removes them, because a restore may have made a copy of a cluster that still runs.
+    With `keep_for_ms`, a restored cluster inherits the backups of its source. `keep_last` alone
+    never removes those, because the source may still be running.
     """
 
     keep_last: int | None = None
@@ -39,7 +40,7 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """What `prune` did."""
+    """The backups that `prune` removed and kept, and the space that it freed."""
 
     removed: list[Entry]
     kept: list[Entry]
@@ -53,9 +54,11 @@ async def prune(
     name: str | None = None,
     cluster: str = "",
 ) -> Pruned:
-    """Remove the backups that have expired, or those with this name or id. `cluster` as in
-    `expired`. Raises `BackupRefused` if there is none of that name or a remaining manifest is
-    damaged, and `BackupFailed`."""
+    """Remove the expired backups, or else the backups with this name or id.
+
+    `cluster` limits expiry to clusters whose id has this prefix. Raises `BackupRefused` if the name
+    is unknown or a remaining manifest is damaged, and `BackupFailed`.
+    """
     found = await survey(destination)
     if name is None:
         doomed = expired(found.entries, retention, now_ms, cluster)
@@ -63,6 +66,7 @@ async def prune(
         raise BackupRefused(f"{destination.url} has no backup {name}.")
     if doomed:  # They may be the only ones whose `seen` has some of the others.
         await destination.put(catalog.KNOWN, "\n".join(one.id for one in found.entries).encode())
+        # Without this note, objects left by an interrupted prune would look like lost manifests.
         if all(entry in doomed for entry in found.entries if entry.is_finished):
             writers = {*found.folders, *(entry.id for entry in doomed)}
             await destination.put(catalog.ABANDONED, "\n".join(writers).encode())
@@ -80,8 +84,8 @@ async def prune(
 def expired(
     entries: list[Entry], retention: Retention, now_ms: int, cluster: str = ""
 ) -> list[Entry]:
-    """The backups to remove, of the clusters whose id begins with `cluster`. `entries` has the
-    oldest first."""
+    """Select the backups to remove, among the clusters whose id begins with `cluster`. `entries`
+    must be sorted oldest first."""
     heirs = {
         earlier: last.cluster_id
         for last in catalog.newest_of_clusters(entries)
@@ -116,6 +120,7 @@ def expired(
 
 async def _remove(destination: Destination, entry: Entry) -> bool:
     """Delete the files that describe a backup. Returns False if it has just finished."""
+    # Cancel first, then look for a manifest. A finishing backup does the reverse.
     await destination.delete(catalog.running_path(entry.id))
     if not entry.is_finished and await destination.info(catalog.manifest_path(entry.id)):
         return False
@@ -127,11 +132,13 @@ async def _remove(destination: Destination, entry: Entry) -> bool:
 async def _collect(
     destination: Destination, found: Survey, removed: list[Entry], kept: list[Entry]
 ) -> int:
-    """Delete the objects that existed before `kept` was read, and that none of them needs."""
+    """Delete the data files that no kept backup needs, and return the bytes freed. Only files that
+    existed before `kept` was read are considered."""
     sizes = dict(found.objects)
     for entry in removed:
         sizes.update({one.path: one.bytes for one in entry.objects()})
     needed = {one.path for entry in kept for one in entry.objects()}
+    # A running backup may have uploaded objects that its progress file does not list yet.
     unfinished = {entry.id for entry in kept if not entry.is_finished}
     writers, spared = set(map(catalog.writer_of, sizes)), set(unfinished)
     for entry in kept:

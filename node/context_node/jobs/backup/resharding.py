@@ -1,10 +1,10 @@
-"""Divides the contexts of a backup among the shards of another cluster.
+"""Splits a backup into restore requests (*parts*) for a cluster with any number of shards.
 
     plan = await plan_restore(destination, manifest, shards=8)
     async for shard, part in plan.parts(): ...
 
 Invariant: the parts depend only on the backup, the number of shards and `SPLIT_VERSION`. So a
-repeated restore skips those that a shard has.
+resumed restore can skip the parts that a shard already has.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -33,33 +33,35 @@ from context_node.state.shard.policies import policy_decoder
 from context_node.storage.databases.packing import unpacked_bytes
 
 SPLIT_VERSION: Final = 2
-"""Raise it when a change gives other parts for the same backup."""
+"""The version of the algorithm that splits a backup into requests. Increase it if a change splits
+the same backup differently."""
 
 PART_BYTES: Final = 512 << 10
-"""A part ends with the batch that brings it to this size."""
+"""Target size of one restore request. The last batch may exceed it."""
 
 WAITING_BYTES_MAX: Final = 32 << 20
-"""Limit for the incomplete parts of all shards. With many shards, parts are smaller."""
+"""Maximum bytes buffered for all shards together. With many shards, this makes requests smaller."""
 
 
 @dataclass(slots=True)
 class RestorePlan:
-    """A backup that was read completely and found intact."""
+    """A fully verified backup, ready to be restored into a cluster with `shards` shards."""
 
     destination: Destination
     manifest: Manifest
     shards: int
     policies: list[PolicyRecord]
     erasures: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
-    """By new shard: (id, seq) of what was erased since the backup; seq 0 is the whole context."""
+    """The erasures since the backup, as (context id, seq) by target shard. Seq 0 means the whole
+    context."""
     read_messages: int = 0
-    """The sum of the lengths of the histories that `parts` has read."""
+    """Number of messages read from the backup so far, for the progress bar."""
 
     async def parts(
         self, part_bytes: int = PART_BYTES
     ) -> AsyncGenerator[tuple[int, LoadPart], None]:
-        """The parts with their shards. The empty parts that end the restore come last. Raises
-        `BackupError`."""
+        """Yield each restore request with its target shard. Finally each shard gets an empty
+        request, which completes its restore. Raises `BackupError`."""
         backup, size = restore_id(self.manifest), min(part_bytes, WAITING_BYTES_MAX // self.shards)
         outboxes = [_Outbox(backup) for _ in range(self.shards)]
         async for shard, batch in self._batches():
@@ -76,13 +78,15 @@ class RestorePlan:
             yield shard, outbox.take()
 
     async def _batches(self) -> AsyncIterator[tuple[int, RowBatch]]:
-        """The rows of all contexts, each batch with its new shard."""
+        """Yield the rows of all contexts in batches, each with its shard in the target cluster."""
         for old in self.manifest.shards:
             shard, end, batch = 0, None, None
             lost: dict[str, list[bytes]] = {}
             for file in old.corrupt_files:
                 lost.setdefault(file.context_id, []).append(bytes.fromhex(file.sha256))
             async for rows in read_batches(self.destination, old):
+                # Each batch is held back, because only the next header shows that it was its
+                # context's last.
                 if batch is not None:
                     yield shard, batch if rows.header is None else replace(batch, end=end)
                 if (header := rows.header) is not None:
@@ -98,7 +102,7 @@ class RestorePlan:
 
 
 def restore_id(manifest: Manifest) -> str:
-    """What the shards remember of the backup that they restore."""
+    """Return the id by which shards recognize a resumed restore of the same backup."""
     return f"{manifest.id}/{manifest.cluster_id}/{SPLIT_VERSION}"
 
 
@@ -119,7 +123,7 @@ async def plan_restore(
     on_progress: Callable[[int], None] = lambda _messages: None,
     known: KnownErasures | None = None,
 ) -> RestorePlan:
-    """Read a whole backup, with all its hashes, and find what `known` erases. Raises
+    """Verify a whole backup, and find which of the `known` erasures the restore must repeat. Raises
     `BackupError`."""
     plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
     messages = 0
@@ -140,8 +144,8 @@ async def plan_restore(
 
 
 async def _newest_policies(destination: Destination, manifest: Manifest) -> list[PolicyRecord]:
-    """A shard's copy is newer than the original if the shard was read later, or if the system
-    group did not survive."""
+    """Return the newest version of each named policy in a backup. A shard's copy can be newer than
+    the original, if the shard was read later or the cluster's metadata was lost."""
     policies = await read_policies(destination, manifest)
     rows = [row for group in (*policies.shards, policies.system) for row in group]
     newest = {row.name: row for row in sorted(rows, key=lambda row: row.generation)}
@@ -149,7 +153,7 @@ async def _newest_policies(destination: Destination, manifest: Manifest) -> list
 
 
 class _Outbox:
-    """The next part of one shard."""
+    """Collects batches for one shard's next restore request."""
 
     def __init__(self, backup: str) -> None:
         self.batches: list[RowBatch] = []
@@ -159,7 +163,7 @@ class _Outbox:
         self._messages_bytes = 0
 
     def add(self, batch: RowBatch) -> RowBatch | None:
-        """Add a batch, or as many of its messages as the part may have. Returns the rest."""
+        """Add as much of a batch as fits in the request. Returns the rest, or None."""
         for count, packed in enumerate(batch.messages):
             if self._messages_bytes > PART_MESSAGES_BYTES_MAX:
                 self.batches.append(RowBatch(batch.first_seq, batch.messages[:count]))

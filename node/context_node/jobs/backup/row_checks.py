@@ -46,8 +46,8 @@ from context_windows.window.items import Item, message_items
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 NUMBER_MAX: Final = 2**53 - 1
-"""Maximum of versions, token counts and other numbers: every JSON reader and every database stores
-integers up to here exactly."""
+"""The largest accepted version, count or other number. Every JSON parser and database stores
+integers up to this value exactly."""
 
 TIME_MAX_MS: Final = 253_402_300_799_999
 """The end of the year 9999, the latest RFC 3339 timestamp."""
@@ -79,7 +79,7 @@ class _Part(msgspec.Struct):
 
 
 class _Body(msgspec.Struct):
-    """The JSON members of every message."""
+    """The JSON fields that every stored message must have."""
 
     seq: int
     role: str
@@ -119,12 +119,13 @@ def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
 
 
 def message_id(body: bytes) -> str | None:
-    """The id of a valid message."""
+    """Return the client's id in a message's JSON, or None if it has none."""
     return _bodies.decode(body).id
 
 
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
-    """The items of a window. Raises one of `MALFORMED` if its edits do not fit the messages."""
+    """Rebuild a window's items from its stored form. Raises one of `MALFORMED` if it refers to
+    message parts that do not exist."""
     items = restore_items(extents, messages)
     for item in message_items(items):
         edited = *item.skipped, *item.cleared, *item.stripped
@@ -146,7 +147,7 @@ def check_rewrite(version: int, record: bytes) -> None:
 
 
 def check_patched(rows: Sequence[PatchedRow]) -> None:
-    """Raises `Unprocessable` for patched metadata that no node can have stored."""
+    """Validate restored changes to messages' metadata. Raises `Unprocessable`."""
     try:
         for row in rows:
             _check_object(row.members)
@@ -158,7 +159,7 @@ def check_patched(rows: Sequence[PatchedRow]) -> None:
 
 
 def check_policy(record: PolicyRecord) -> None:
-    """Raises `Unprocessable` for a policy that no node can have stored."""
+    """Validate a restored named policy. Raises `Unprocessable`."""
     try:
         _check_object(record.config)
         parse_preamble(encode_preamble(record.preamble))
@@ -175,7 +176,8 @@ def check_policy(record: PolicyRecord) -> None:
 
 
 def parse_record(record: bytes) -> DecodedRecord:
-    """Read and validate a record. The result depends on the bytes alone. Raises `Unprocessable`."""
+    """Decode and validate a context's record. The result depends only on the bytes, so all replicas
+    agree. Raises `Unprocessable`."""
     try:
         meta, window = read_record(record)
         problem = (
@@ -195,7 +197,7 @@ def parse_record(record: bytes) -> DecodedRecord:
 
 
 def parse_preamble(data: bytes) -> Preamble:
-    """Read and validate `ContextEnd.preamble`. Raises `Unprocessable`."""
+    """Decode and validate a restored context's instructions and tools. Raises `Unprocessable`."""
     try:
         preamble = decode_preamble(data) if data else NO_PREAMBLE
         for setting in filter(None, (preamble.instructions, preamble.tools, *preamble.overridden)):
@@ -346,6 +348,7 @@ def _check_object(data: bytes) -> None:
 
 
 def _check_depth(data: bytes) -> None:
+    # JSON with few brackets cannot be deep, so most messages need no second parse.
     if data.count(b"{") + data.count(b"[") <= DEPTH_MAX:
         return
     level: list[Any] = [msgspec.json.decode(data)]

@@ -23,7 +23,7 @@ POOLING: Final = "1_Pooling/config.json"
 
 
 class LoadError(Exception):
-    """The message is a sentence for the operator."""
+    """The embedding model cannot be loaded. The message tells the administrator what to do."""
 
 
 class OnnxModel:
@@ -59,7 +59,8 @@ class OnnxModel:
         )
 
     def embed(self, text: str) -> list[float]:
-        """The model's own vector of the whole text, or else the mean of those of its tokens."""
+        """Embed a text. Uses the model's sentence embedding if it has one, and otherwise pools the
+        token vectors by their mean or the CLS token."""
         ids = np.array([self._tokenizer.encode(text).ids], np.int64)
         given = {
             "input_ids": ids,
@@ -78,7 +79,8 @@ class OnnxModel:
 
 
 def _find(model: str, *files: str, may_download: bool = True) -> Path | None:
-    """The first of these files that the model has. Files in the cache need no network."""
+    """Return the path of the first of `files` that the model has, in its folder or on the Hugging
+    Face Hub. The cache is tried first, so it works offline."""
     if Path(model).is_dir():
         return next((path for file in files if (path := Path(model, file)).is_file()), None)
     from huggingface_hub import hf_hub_download
@@ -93,6 +95,7 @@ def _find(model: str, *files: str, may_download: bool = True) -> Path | None:
 
 
 def main() -> None:
+    # Responses get a private copy of stdout, so that a library's prints cannot corrupt them.
     output = os.fdopen(os.dup(1), "w", encoding="utf-8")
     os.dup2(2, 1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node, which ends this process.

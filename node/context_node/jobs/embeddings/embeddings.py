@@ -1,4 +1,4 @@
-"""What search and recall ask of the vectors."""
+"""Finds the messages that are closest in meaning to a query, for search and recall."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -20,7 +20,7 @@ from context_node.state.shard.context import ContextMeta
 from context_windows.window.ranges import Range
 
 RELATED_MAX: Final = 100
-"""Number of messages that their vectors may add to a search."""
+"""Maximum number of messages that semantic matching adds to a search."""
 
 READ_BYTES: Final = 1 << 20
 """Size of the vectors that are compared in one step. Other searches run between two steps."""
@@ -30,12 +30,12 @@ class Related(NamedTuple):
     """The messages that are closest to a query."""
 
     closeness: dict[int, float]
-    """By seq, in (0, 1]; see `model.closeness`."""
+    """Each message's similarity to the query, by seq, in (0, 1]."""
     coverage: Coverage
 
 
 class Embeddings:
-    """The vectors of one node. Run its `indexer`, and give it every event."""
+    """A node's semantic search. The caller must run `indexer` and pass it every shard event."""
 
     def __init__(
         self,
@@ -54,14 +54,15 @@ class Embeddings:
     async def related(
         self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf
     ) -> Related:
-        """The messages of a branch whose meaning is closest to a text. Never fails, and waits for
-        the model at most `wait_s` and its `timeout_s`."""
+        """Find the messages of a branch that are closest in meaning to `text`. If the model fails,
+        or exceeds `wait_s` or its own timeout, the result is empty and marked "unavailable"."""
         if not (text := model_input(text)):
             return Related({}, "complete")
         query, fingerprint = await self._model.query(text, wait_s), self._model.fingerprint
         try:
             if query is not None:
                 found = await self._related(context_id, meta, branch, query, fingerprint)
+                # If the model changed during the comparison, the vectors were not comparable.
                 if fingerprint == self._model.fingerprint:
                     return found
         except RunError:
@@ -76,6 +77,7 @@ class Embeddings:
         done = await self._embedded_seq(context_id, meta)
         if done < last:
             self.indexer.enqueue(context_id)
+        # Vectors are deleted in the background, so an erased message may still have one.
         erased = [each.seq for each in meta.history.erasures]
         seqs, found = [np.empty(0, np.int64)], [np.empty(0)]
 
@@ -103,13 +105,13 @@ class Embeddings:
 
 
 def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:
-    """The messages of a branch up to `last`, at most `count` at a time."""
+    """Split a branch's seqs up to `last` into groups of at most `count`."""
     for first in range(1, last + 1, count):
         if ranges := branch.between(first, min(last, first + count - 1)):
             yield ranges
 
 
 def _best(seqs: NDArray[np.int64], scaled: Floats) -> dict[int, float]:
-    """The closest messages; the newer of two that are equally close."""
+    """Return the highest positive similarities, by seq. Ties go to the newer message."""
     order = np.lexsort((-seqs, -scaled))[:RELATED_MAX]
     return {int(seqs[at]): float(scaled[at]) for at in order if scaled[at] > 0}

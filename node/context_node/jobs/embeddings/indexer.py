@@ -1,7 +1,8 @@
-"""Keeps the vectors of a node in step with its replicas.
+"""Keeps a node's embedding vectors up to date with the messages in its replicas.
 
-Events only name a context; the work follows from comparing it with its `Progress`. So a lost event
-delays nothing for good: a shard is examined whenever its database is new to this process.
+An event only names a context, which is then compared with its stored `Progress`. Changes without
+events are found too, because each shard is scanned whenever this process opens a new database for
+it.
 
 Invariant: deleting never waits for the model, and a vector that was computed before an erasure is
 not stored after it.
@@ -42,34 +43,37 @@ logger = logging.getLogger("contextstore.embeddings")
 T = TypeVar("T")
 
 QUEUED_MAX: Final = 10_000
-"""Number of contexts that wait. Further ones are found later, by a scan of their shard."""
+"""Maximum number of contexts queued for embedding. The rest are found later by a scan of their
+shard."""
 
 BATCH_TEXTS: Final = 32
-"""Messages in one call of the model. Text Embeddings Inference takes no more by default."""
+"""Maximum number of texts in one call to the model. This is the default limit of Hugging Face's
+Text Embeddings Inference server."""
 
 BATCH_BYTES: Final = 1 << 20
-"""No further message of a context joins a batch above this size."""
+"""Size at which a batch stops taking more messages from one context."""
 
 PAGE_CONTEXTS: Final = 200
 """Number of contexts that are examined before other tasks run."""
 
 LINGER_S: Final = 0.02
-"""Wait for more messages before a batch that would be small."""
+"""How long an idle indexer waits for further messages, so that they share a batch."""
 
 WATCH_S: Final = 0.5
-"""Interval between looks for erasures and new replicas."""
+"""Interval between checks for erasures and new replicas."""
 
 PROBE_S: Final = 60.0
-"""A model in use proves this often that it is still the same."""
+"""Interval between checks that the embedding model in use has not been replaced."""
 
 RESCAN_S: Final = 30.0
-"""Pause before messages are read again that the archive did not return."""
+"""Delay before retrying messages that could not be read, as when the archive is down."""
 
 BACKOFF: Final = Backoff(first_s=0.5, max_s=60.0)
 
 
 class Histories(Protocol):
-    """`service.history.HistoryReader`."""
+    """Reads a context's messages from the node or the archive. Implemented by
+    `service.history.HistoryReader`."""
 
     def read(
         self, replica: Replica, context: Context, ranges: Sequence[Range], *, bytes_max: int
@@ -78,23 +82,27 @@ class Histories(Protocol):
 
 @dataclass(slots=True)
 class _Step:
-    """What one batch does for one context."""
+    """One context's share of an embedding batch: its messages and their new vectors."""
 
     before: Progress
     seq: int
-    """The last message that is done afterwards."""
+    """The seq up to which the context is embedded after this batch."""
     bodies: list[BodyRow] = field(default_factory=list)
     rows: list[Row] = field(default_factory=list)
 
 
 def is_of(progress: Progress, meta: ContextMeta) -> bool:
-    """Whether the vectors are those of this context, not of an earlier one with its id."""
+    """Return whether stored vectors belong to this context, rather than to a purged context with
+    the same id."""
     return (progress.incarnation, progress.created_at_ms) == (meta.incarnation, meta.created_at_ms)
 
 
 class Indexer:
-    """Call `note` for every event; `run` works until it is cancelled. `jitter` returns numbers in
-    [0, 1)."""
+    """Embeds new messages and deletes the vectors of erased ones, in the background.
+
+    Call `note` for every shard event. `run` works until it is cancelled. `jitter` returns random
+    numbers in [0, 1).
+    """
 
     def __init__(
         self,
@@ -119,15 +127,17 @@ class Indexer:
         self._queue: dict[str, None] = {}
         """The contexts that may lack vectors, the longest waiting first."""
         self._batch: list[str] = []
-        """Those that have left the queue for the present batch."""
+        """The ids of the contexts that are being embedded right now."""
         self._scans: dict[int, tuple[float, str]] = {}
-        """The shards with more such contexts: when to go on, and after which id."""
+        """The shards to scan for contexts without vectors, each with the time to continue and the
+        last id scanned."""
         self._erased: set[str] = set()
         """The contexts that may have vectors to delete."""
         self._examined: dict[int, object] = {}
-        """By shard, the state database that was examined; None for a shard that is not here."""
+        """The database last checked for each shard, to notice when it is replaced. None for a shard
+        that is not on this node."""
         self._changing = asyncio.Lock()
-        """Held from a look at the progress of contexts until its change."""
+        """The lock that makes reading and updating the contexts' progress atomic."""
         self._has_work = asyncio.Event()
 
     @property
@@ -137,17 +147,20 @@ class Indexer:
         return len(self._queue) + len(self._batch) + len(self._scans) + unexamined
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Cheap, because it is called for every message."""
+        """Queue the work that a change to a context requires. This must be cheap, because it runs
+        for every message."""
         if event.kind == "restored":
             self._examined.pop(replica.shard, None)
         elif event.kind in ("purged", "message_erased"):
             self._erased.add(event.context_id)
+            # A cached query may be the text of the erased message.
             self._model.forget_queries()
         if event.context_id and event.kind != "purged":
             self.enqueue(event.context_id)
 
     def enqueue(self, context_id: str) -> None:
-        """Embed what the context lacks."""
+        """Queue a context for embedding. If the queue is full, schedule a scan of its shard
+        instead."""
         if len(self._queue) < QUEUED_MAX or context_id in self._queue:
             self._queue[context_id] = None
         else:
@@ -165,27 +178,30 @@ class Indexer:
             self._store.close()
 
     async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
-        """Run a job in the thread of the store. Raises `RunError`. A file that is damaged, or from
-        which nothing can be deleted, is removed and filled again."""
+        """Run a job on the vector database's thread. Raises `RunError`. If the database is damaged
+        or a deletion fails, it is removed and rebuilt."""
         if self._worker.is_closed:
             raise RunError("store", "The node stops.")
         try:
             return cast(T, await self._worker.run(job))
         except (apsw.Error, OSError) as error:
+            # Even on a full disk, erased data must go. Removing the file needs no space.
             if is_deleting or not isinstance(error, apsw.FullError):
                 self._model.suspend()
                 self._worker.submit(self._store.reset, lambda *_: None)
             raise RunError("store", f"The file of vectors failed: {error}") from None
 
     def _replica(self, shard: int) -> Replica | None:
-        """The replica, if it has the state of its shard."""
+        """Return this node's replica of a shard, or None if it is absent or not ready to be
+        read."""
         replica = self._shards.held(shard)
         if replica is None or not replica.is_healthy or replica.is_installing:
             return None
         return None if replica.machine.restore.is_running else replica
 
     def _failed(self, error: Exception) -> RunError:
-        """Count and log an error, and return it. Not even an unexpected one stops the node."""
+        """Count and log an error, and return it as a `RunError`. No embedding error stops the
+        node."""
         if not isinstance(error, RunError):
             # Only the location and the type: the message may quote a conversation.
             where = "".join(traceback.format_tb(error.__traceback__))
@@ -228,7 +244,8 @@ class Indexer:
                 retry += 1
 
     async def _adopt(self, fingerprint: bytes) -> None:
-        """Use the model with this fingerprint. The vectors of another one leave first."""
+        """Start using the model with this fingerprint, after deleting the vectors of any other
+        model."""
         async with self._changing:
             name, stored = await self.in_thread(self._store.model)
             if name != self._name or not is_same_model(stored, fingerprint):
@@ -244,7 +261,8 @@ class Indexer:
             self._model.adopt(stored)
 
     async def _scan(self) -> bool:
-        """Enqueue the next contexts of a shard that lack vectors. Returns whether one was due."""
+        """Scan the next page of a shard, and queue its contexts that lack vectors. Returns False if
+        no scan was due."""
         now_s = self._loop.time()
         shard = next((shard for shard, (at_s, _) in self._scans.items() if at_s <= now_s), None)
         if shard is None:
@@ -257,9 +275,11 @@ class Indexer:
             metas = {row.id: read_meta(row.record) for row in rows}
             loaded = replica.machine.contexts
             metas |= {each: loaded[each].meta for each in metas if each in loaded}
+            # The first page also covers the contexts that are not in the database yet.
             if not position[1]:
                 metas |= {each.id: each.meta for each in replica.machine.changes.contexts.values()}
         found = await self.in_thread(partial(self._store.progress, list(metas)))
+        # The scan may have been restarted while the thread ran.
         if self._scans.get(shard) is position:
             if rows:
                 self._scans[shard] = (0.0, rows[-1].id)
@@ -272,8 +292,8 @@ class Indexer:
         return True
 
     async def _embed_batch(self) -> None:
-        """Embed the next messages of the longest waiting contexts. Those with more of them, and all
-        after a failure, go to the end of the queue."""
+        """Embed the next messages of the contexts at the front of the queue. Contexts that are not
+        finished afterwards return to the end of the queue."""
         self._batch = again = list(islice(self._queue, BATCH_TEXTS))
         for context_id in self._batch:
             del self._queue[context_id]
@@ -361,8 +381,8 @@ class Indexer:
             await asyncio.sleep(WATCH_S)
 
     async def _examine(self, shard: int) -> None:
-        """Catch up with a shard whose changes had no events: after a start, a snapshot or a
-        restore, and when it has left this node."""
+        """Check all of a shard's vectors after changes that send no events: a restart, a snapshot,
+        a restore, or the shard's move to another node."""
         replica = self._replica(shard)
         if replica is None and not self._has_left(shard):
             self._examined.pop(shard, None)
@@ -381,8 +401,8 @@ class Indexer:
         return self._shards.closed_reason is None and self._shards.held(shard) is None
 
     async def _reconcile(self, context_ids: Sequence[str]) -> list[tuple[Progress, ContextMeta]]:
-        """Delete the vectors that these contexts must not have. Returns those that exist, each with
-        its progress."""
+        """Delete these contexts' obsolete vectors, such as those of erased messages. Returns the
+        progress and the record of each context that still exists."""
         async with self._changing:
             found = await self.in_thread(partial(self._store.progress, context_ids))
             gone, kept, present = [], [], []
@@ -408,8 +428,9 @@ class Indexer:
         return present
 
     def _metas(self, context_ids: Sequence[str]) -> dict[str, ContextMeta | None]:
-        """The records of contexts, without loading them; None for those that are not on this node.
-        One whose replica cannot tell is left out, and its shard is examined again."""
+        """Read the records of contexts without loading their windows. A context that is not on this
+        node maps to None. If its replica cannot be read, it is left out and the shard is checked
+        again later."""
         metas: dict[str, ContextMeta | None] = {}
         for context_id in context_ids:
             shard = shard_for(context_id, self._shards.count)

@@ -1,13 +1,13 @@
-"""The model of a node, with its time limits and whether it works, and the vectors that it gives.
+"""Calls the embedding model, with timeouts and health checks, and compares its vectors.
 
-The model has one of two providers: an endpoint, or an ONNX model in another process, which `child`
-implements.
+The model is either an HTTP endpoint or an ONNX model in a child process (`child`).
 
-A vector has one signed byte for each dimension. Only its direction counts, so it needs no scale.
-Products are sums of integers, so equal vectors give equal similarities on every machine.
+A vector has one signed byte per dimension. Only its direction matters, so it needs no scale. Dot
+products use integers, so similarities are the same on every machine.
 
-Invariant: vectors are compared only with those of the same model. A name does not prove that, as
-many servers ignore it. So a model is known by its vectors of fixed texts, its fingerprint.
+Invariant: only vectors from the same model are compared. The model's name does not prove that,
+because many servers ignore it. So a model is identified by its *fingerprint*: its vectors for a few
+fixed texts.
 """
 
 import asyncio
@@ -34,27 +34,29 @@ from context_node.jobs.summaries.calls import (
 )
 
 TEXT_CHARS_MAX: Final = 2_000
-"""The model gets this much of the beginning of a message or a query."""
+"""Length to which a message or a query is truncated before it is embedded."""
 
 TEXT_CHARS_MIN: Final = 100
-"""A refused text is halved down to this length. If it is still refused, it gets no vector."""
+"""A text that the model rejects is halved repeatedly, down to this length. If it is still rejected,
+it gets no vector."""
 
 START_S: Final = 600.0
 """Time limit for loading a model, which may be a download."""
 
 BATCH_S: Final = 60.0
-"""Time limit for one call in the background."""
+"""Timeout for one call to the embedding model during background indexing."""
 
 QUERIES_MAX: Final = 64
-"""Number of queries whose vectors are cached, and of those that wait for the model."""
+"""Maximum number of cached query vectors, and of queries waiting for the model."""
 
 MISSES_MAX: Final = 3
-"""After so many failed or late queries in a row, queries do not wait for `PAUSE_S`."""
+"""After this many consecutive failures or timeouts, searches skip the model for `PAUSE_S`."""
 
 PAUSE_S: Final = 5.0
 
 SAME_COSINE: Final = 0.98
-"""Two vectors of one text from the same model are at least so close. Hosted models vary a bit."""
+"""Minimum cosine similarity between two vectors of one text for them to count as the same model's.
+Hosted models vary a little between calls."""
 
 PROBES: Final = (
     "The tide was low when the survey of the harbour wall began.",
@@ -66,18 +68,19 @@ PROBES: Final = (
     "Moss grows slowly on the north side of old stones.",
     "明天图书馆不开门。",
 )
-"""The texts of the fingerprint. They also show how close unrelated texts are for a model."""
+"""Fixed texts whose vectors identify a model. They also give a baseline for the similarity of
+unrelated texts."""
 
 
 def model_input(text: str) -> str:
-    """What the model gets of a text. Empty without a letter or a digit: such a text has a vector
-    that is close to every short query."""
+    """Truncate and clean a text for embedding. Returns "" if it has no letter or digit, because its
+    vector would be close to every short query."""
     text = text.strip()[:TEXT_CHARS_MAX].encode(errors="replace").decode()
     return text if any(map(str.isalnum, text)) else ""
 
 
 def is_same_model(one: bytes, other: bytes) -> bool:
-    """Whether two fingerprints come from one model."""
+    """Return whether two fingerprints (the vectors of `PROBES`) come from the same model."""
     if not one or len(one) != len(other):
         return False
     size = len(one) // len(PROBES)
@@ -86,25 +89,27 @@ def is_same_model(one: bytes, other: bytes) -> bool:
 
 
 class Model:
-    """Serves nothing until `adopt`, and again after `suspend`."""
+    """The embedding model, with a cache of query vectors. It is enabled by `adopt` and disabled by
+    `suspend`."""
 
     def __init__(self, name: str, options: EmbeddingOptions) -> None:
         self.fingerprint = b""
-        """Of the model in use; empty while there is none."""
+        """The vectors of `PROBES`, which identify the model in use. Empty while it is disabled."""
         self.is_suspect = False
-        """Whether a query has failed since the last `probe`."""
+        """Whether a query has failed since the model was last checked."""
         self.is_used = False
-        """Whether it was called since the last `probe`."""
+        """Whether the model was called since it was last checked."""
         self._provider = LocalModel(name) if options.url is None else Endpoint(options.url, options)
         self._timeout_s = options.timeout_s
         self._loop = asyncio.get_running_loop()
         self._queries = FIFOCache[bytes, bytes](QUERIES_MAX)
-        """Vectors by the digest of their text, the oldest first."""
+        """The cached query vectors, by the hash of their text."""
         self._waiting = self._misses = 0
         self._paused_until_s = 0.0
 
     async def probe(self) -> bytes:
-        """The fingerprint of the model that responds now. Raises `RunError`."""
+        """Embed the fixed test texts, and return their vectors as the model's fingerprint. Raises
+        `RunError`."""
         self.is_suspect = False
         if not self.fingerprint:
             async with time_limit(START_S, f"The model did not load in {START_S:g} s."):
@@ -116,17 +121,18 @@ class Model:
         return b"".join(vectors)
 
     def adopt(self, fingerprint: bytes) -> None:
-        """Serve with this model. The store has only its vectors."""
+        """Enable the model with this fingerprint. The vectors of any other model must already be
+        deleted."""
         if fingerprint != self.fingerprint:
             self.forget_queries()
         self.fingerprint, self._misses = fingerprint, 0
 
     def suspend(self) -> None:
-        """Let keywords serve until the next `adopt`."""
+        """Disable the model until the next `adopt`, so that searches use only keywords."""
         self.fingerprint = b""
 
     def forget_queries(self) -> None:
-        """A query may be the text of an erased message."""
+        """Clear the cache of query vectors."""
         self._queries.clear()
 
     async def close(self) -> None:
@@ -140,12 +146,13 @@ class Model:
             return [self._checked(vector) for vector in await self._call(texts)]
         except Refused:
             await self._call(PROBES[:1])  # It raises if the texts are not the reason.
+        # Retry the texts one by one, so that a rejected text does not fail the others.
         if len(texts) > 1:
             return [vector for text in texts for vector in await self.embed([text])]
         return [await self._shortened(texts[0][: len(texts[0]) // 2])]
 
     async def query(self, text: str, wait_s: float) -> bytes | None:
-        """The vector of a query; None if the model fails, is late or has too much to do."""
+        """Embed a search query. Returns None if the model fails, times out or is overloaded."""
         fingerprint = self.fingerprint
         if not fingerprint:
             return None
@@ -173,7 +180,8 @@ class Model:
         return vector
 
     async def _shortened(self, text: str) -> bytes | None:
-        """The vector of the text, or of as much of it as the model takes."""
+        """Embed a text, halving it while the model rejects it. None if even a short prefix is
+        rejected."""
         while text:
             with suppress(Refused):
                 return self._checked((await self._call([text]))[0])
@@ -194,7 +202,8 @@ class Model:
 # --- an endpoint --------------------------------------------------------------------------------
 
 NUMBER_BYTES_MAX: Final = 40
-"""Of a number in a response, with its indentation."""
+"""Bytes allowed for each number of a vector, including indentation, when limiting a response's
+size."""
 
 _ADVICE: Final = {
     401: "check `embeddings_key_file`",
@@ -278,17 +287,18 @@ _decode_line = msgspec.json.Decoder(_Line).decode
 
 
 class LocalModel:
-    """Starts the process and talks to it. Call `close` at the end."""
+    """Runs an embedding model in a child process. Call `close` at the end."""
 
     def __init__(self, model: str) -> None:
         self._model = model
         self._process: asyncio.subprocess.Process | None = None
         self._number = 0
         self._turn = asyncio.Lock()
-        """For one text. It is fair, so a query waits for one text of a batch, not for all."""
+        """The lock held while one text is embedded. It is fair, so a query waits for one text and
+        not for a whole batch."""
 
     async def start(self) -> None:
-        """Start a new process and wait until it has the model. Raises `RunError`."""
+        """Start a new child process and wait until it has loaded the model. Raises `RunError`."""
         await self.close()
         async with self._turn:
             try:
@@ -309,7 +319,7 @@ class LocalModel:
                 raise _ended()
             self._number += 1
             stdin.write(msgspec.json.encode([self._number, text]) + b"\n")
-            # A caller that was cancelled has left its line.
+            # Skip the responses to earlier calls that were cancelled.
             while (line := await self._read()).number != self._number:
                 pass
             if line.error:
@@ -342,7 +352,8 @@ Floats = NDArray[np.float64]
 
 
 def quantised(values: Sequence[float]) -> bytes:
-    """A model's vector as bytes. Raises `RunError` if it has no direction."""
+    """Quantize a vector to one signed byte per dimension. Raises `RunError` if it is empty, zero,
+    too long or not finite."""
     vector = np.asarray(values, np.float64)
     if not 0 < len(vector) <= DIMENSIONS_MAX or not np.isfinite(vector).all() or not vector.any():
         raise RunError("invalid", "The model returned a vector that is empty, zero or too long.")
@@ -359,8 +370,8 @@ def cosines(query: bytes, joined: bytes) -> Floats:
 
 
 def closeness(found: Floats, unrelated: Floats) -> Floats:
-    """Cosines on a scale that is the same for all models: 0 for an ordinary message, 1 for the
-    query itself. `unrelated` are the cosines of other texts; they decide what is ordinary in a
-    short conversation."""
+    """Rescale cosine similarities so that they are comparable across models: the median becomes 0,
+    and an exact match 1. The cosines of `unrelated` texts stabilize the median in a short
+    conversation."""
     ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))
     return (found - ordinary) / (1 - ordinary)

@@ -1,8 +1,8 @@
-"""The file of a node's vectors, which one thread uses, and the counters of filling it.
+"""Stores a node's embedding vectors in a SQLite database, which only one thread uses.
 
-`contexts` says up to which seq a context is embedded. A message up to there without a row in
-`vectors` has no text, or is erased. A crash may lose the last transactions, which are then
-repeated. Deleted bytes leave the file and its WAL before `delete` returns.
+The table `contexts` records up to which seq each context is embedded. An earlier message without a
+vector has no text, or is erased. A crash may lose the last transactions, which are then repeated.
+Deleted data is wiped from the file and its WAL before `delete` returns.
 """
 
 import json
@@ -19,10 +19,11 @@ from context_node.storage.sqlite import connect
 from context_windows.window.ranges import Range
 
 FILE_NAME: Final = "vectors.db"
-"""In the data directory."""
+"""The name of the vector database in the node's data directory."""
 
 SEQ_BITS: Final = 32
-"""The key of a vector is the number of its context, followed by its seq."""
+"""Number of low bits of a vector's key that hold the message's seq. The high bits identify the
+context."""
 SEQ_MAX: Final = (1 << SEQ_BITS) - 1
 
 SCHEMA: Final = """
@@ -38,12 +39,12 @@ CREATE TABLE IF NOT EXISTS vectors(key INTEGER PRIMARY KEY, vector BLOB NOT NULL
 
 @dataclass(slots=True)
 class EmbeddingCounters:
-    """Counters for metrics."""
+    """The totals of semantic search, which are exported as metrics."""
 
     messages: int = 0
     """Messages that the model has embedded."""
     fallbacks: int = 0
-    """Queries that only keywords served."""
+    """Number of searches that fell back to keywords because the model was unavailable."""
 
 
 class Progress(NamedTuple):
@@ -53,11 +54,12 @@ class Progress(NamedTuple):
     shard: int
     incarnation: int
     created_at_ms: int
-    """With `incarnation`, it tells the context from others that had its id."""
+    """The context's creation time. With `incarnation`, it tells apart contexts that reused an
+    id."""
     seq: int
-    """The last message that is done."""
+    """The seq up to which the context's messages are embedded."""
     erasures: int
-    """The number of the context's erasures whose vectors have left."""
+    """Number of the context's erasures that have been applied to its vectors."""
 
 
 Row = tuple[int, bytes]
@@ -65,7 +67,7 @@ Row = tuple[int, bytes]
 
 
 class VectorStore:
-    """All methods raise `apsw.Error` and `OSError`."""
+    """The SQLite database of embedding vectors. All methods raise `apsw.Error` and `OSError`."""
 
     def __init__(self, data_dir: str) -> None:
         self._data_dir = data_dir
@@ -105,14 +107,14 @@ class VectorStore:
         return cast(tuple[str, bytes], rows[0]) if rows else ("", b"")
 
     def begin_model(self, name: str, fingerprint: bytes) -> None:
-        """Drop all vectors, for those of another model."""
+        """Delete all vectors, and record the model that will produce the new ones."""
         self.reset()
         self._database.execute("INSERT INTO model VALUES(?, ?)", (name, fingerprint))
 
     # Each read returns one row, because each further one would wait for the interpreter lock.
 
     def progress(self, context_ids: Sequence[str]) -> dict[str, Progress]:
-        """The progress of those of the contexts that have any."""
+        """Return how far each context is embedded. Unknown contexts are left out."""
         text = self._database.execute(
             "SELECT json_group_array(json_array(id, shard, incarnation, created_at, seq, erasures))"
             " FROM contexts WHERE id IN (SELECT value FROM json_each(?))",
@@ -130,7 +132,7 @@ class VectorStore:
         return sorted(json.loads(text))
 
     def read(self, context_id: str, ranges: Iterable[Range]) -> tuple[list[int], bytes]:
-        """The messages in these ranges that have a vector, and their vectors one after another."""
+        """Return the seqs in these ranges that have a vector, and their concatenated vectors."""
         base = self._base(context_id)
         if base is None:
             return [], b""
@@ -151,8 +153,8 @@ class VectorStore:
                 database.executemany("INSERT OR REPLACE INTO vectors VALUES(?, ?)", keyed)
 
     def delete(self, gone: Iterable[str], kept: Iterable[tuple[Progress, Sequence[int]]]) -> None:
-        """Delete the contexts in `gone`. Those in `kept` lose the vectors of the given messages,
-        and all after their progress."""
+        """Delete all vectors of the contexts in `gone`. For each context in `kept`, delete the
+        vectors of the listed seqs and of all messages after its progress."""
         between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
         with self._database as database:
             for context_id in gone:
@@ -163,6 +165,7 @@ class VectorStore:
                 base = self._put(progress)
                 database.execute(between, (base + progress.seq + 1, base + SEQ_MAX))
                 database.executemany(between, [(base + seq, base + seq) for seq in seqs])
+        # The WAL would otherwise keep copies of the deleted vectors.
         database.pragma("wal_checkpoint", "TRUNCATE")
 
     def _put(self, progress: Progress) -> int:

@@ -27,8 +27,9 @@ KEY_BYTES_MAX = 64 * 1024
 
 
 class RunError(Exception):
-    """Why a run has no result. `cause` is a stable word for metrics. The message is a sentence that
-    everybody who reads the context may see: never contents, addresses or keys."""
+    """A call to a model or a webhook gave no usable result. `cause` is a stable label for metrics.
+    Any reader of the context may see the message, so it must not have contents, addresses or
+    keys."""
 
     def __init__(self, cause: str, message: str, *, blames_endpoint: bool = True) -> None:
         super().__init__(message)
@@ -38,15 +39,15 @@ class RunError(Exception):
 
 
 class Refused(RunError):
-    """A model or an endpoint works, but does not take this input. Others go on using it."""
+    """An endpoint works, but rejects this particular input. Other contexts keep using it."""
 
     def __init__(self, cause: str, message: str) -> None:
         super().__init__(cause, message, blames_endpoint=False)
 
 
 class HttpCalls:
-    """The HTTP client of all compactors, with the keys in the directory `compactor_keys_dir`. Call
-    `close` at the end."""
+    """The HTTP client for models and webhooks. It reads their API keys from files in `keys_dir`.
+    Call `close` at the end."""
 
     def __init__(self, keys_dir: Path | None = None) -> None:
         self._keys_dir = keys_dir
@@ -57,8 +58,8 @@ class HttpCalls:
             await self._session.close()
 
     def key(self, name: str) -> str:
-        """The key in a file of the directory. Policies contain the names of files only, and `name`
-        is checked: it has no directory. Raises `RunError`."""
+        """Read the API key in the file `name` of the keys directory. `name` comes from a policy,
+        whose validation rules out paths. Raises `RunError`."""
         if self._keys_dir is None:
             raise RunError(
                 "key",
@@ -97,8 +98,8 @@ class HttpCalls:
 
 
 def read_key(path: Path, missing: str) -> str:
-    """The content of a file, without white space around it. It is read for every call, so that a
-    new key needs no restart. Raises `RunError` with the message `missing`."""
+    """Read an API key from a file. It is not cached, so a new key needs no restart. Raises
+    `RunError` with the message `missing` if there is no valid key."""
     try:
         with path.open("rb") as file:
             key = file.read(KEY_BYTES_MAX).decode("ascii").strip()
@@ -120,9 +121,11 @@ async def time_limit(limit_s: float, message: str) -> AsyncIterator[None]:
 
 
 async def start_child(arguments: Sequence[str], environment: Mapping[str, str]) -> Process:
-    """Run a module with its arguments in a new Python, with pipes and further variables. The child
-    gets no settings of the node: they may have secrets. Its errors are discarded, because they may
-    quote a message. Raises `OSError`."""
+    """Run `python -m ARGUMENTS` with pipes and extra environment variables. Raises `OSError`.
+
+    The child inherits none of the node's settings, which may be secret. Its standard error is
+    discarded, because it may quote a message.
+    """
     inherited = {key: value for key, value in os.environ.items() if "CONTEXTSTORE" not in key}
     # Without -P, any file in the working directory could take the place of a module.
     return await asyncio.create_subprocess_exec(
@@ -152,9 +155,11 @@ def _find_proxy(url: str) -> str | None:
 
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
-    """Raises `RunError` for any other status than 2xx, with what to do and the endpoint's own code
-    for the error: `Refused` if the status is about the request's content. `advices` replace those
-    for a policy."""
+    """Raise `RunError` unless the status is 2xx, or `Refused` if the endpoint rejects the content.
+
+    The error includes the endpoint's error code and a hint. `advices` overrides the hints by
+    status.
+    """
     if not 200 <= status < 300:
         code = _error_code(data)
         advice = (
@@ -169,7 +174,8 @@ def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = N
 _REFUSALS = (400, 413, 422)
 
 _TOO_LONG = re.compile(rb"too large|too long|context (length|size)")
-"""In the errors with which llama.cpp and Ollama refuse a text. They may have status 500."""
+"""Matches the errors with which llama.cpp and Ollama reject a text as too long, sometimes with
+status 500."""
 
 _ADVICE = {
     **dict.fromkeys(_REFUSALS, "it refuses this context's messages, or the policy's settings"),
@@ -181,8 +187,8 @@ _ADVICE = {
 
 
 def _error_code(data: bytes) -> str:
-    """The word for an error in the responses of OpenAI, Anthropic, Google and servers like them,
-    such as `model_not_found`. The sentence next to it may quote the conversation or the key."""
+    """Extract an error code such as `model_not_found` from a provider's response. The error's
+    message is ignored, because it may quote the conversation or the key."""
     try:
         response = msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -1,10 +1,11 @@
-"""Runs the compactors for the shards that this node leads.
+"""Calls summarizing models and webhooks (compactors) for the shards that this node leads.
 
-A context has at most one run at a time, and the node at most `compactions_max` in all. A free slot
-goes to the tenant with the fewest runs. A failed run changes nothing in the window; the next one
-begins after a pause that grows with each failure. If a configuration keeps failing for a tenant,
-that tenant's runs of it stop, and are tried again one at a time (`Circuits`). Summaries then count
-as not healthy. A new key or a change of the policy ends the pause.
+A context has at most one compaction at a time, and the node at most `compactions_max`. A free slot
+goes to the tenant with the fewest running. A failure leaves the window unchanged, and is retried
+with exponential backoff.
+
+If a compactor keeps failing for a tenant, a circuit breaker pauses that tenant's calls to it, and
+summaries are reported as unhealthy. A new key or a change of the policy ends the pause.
 """
 
 import asyncio
@@ -47,52 +48,54 @@ from context_windows.preparation.new_messages import NewMessage
 logger = logging.getLogger("contextstore.compactors")
 
 LOOK_S = 0.25
-"""Longest time between looks at the waiting contexts."""
+"""Maximum interval between checks for contexts that are ready to be compacted."""
 
 BACKOFF_MAX_S = 600.0
 
 KEY_BACKOFF_MAX_S = 20.0
-"""The same after a missing or refused key. A context's pause is stored in the log, where a new key
-cannot end it. So it is short, and the circuit limits the calls."""
+"""Maximum backoff after a missing or rejected API key. It is short, because a context's backoff is
+stored in the log, where a new key cannot end it. The circuit breaker limits the calls."""
 
 PAUSED_MS = 5_000
-"""Time until a context is looked at again whose endpoint has all its slots in use, or keeps
-failing. A slot that becomes free ends the first kind of wait early."""
+"""How long a context waits when its endpoint is at its concurrency limit or keeps failing. A slot
+that becomes free ends the first kind of wait early."""
 
 WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
-"""Attempts to write a result while the shard has no leader or too much work."""
+"""The number of attempts, and the pause between them, to store a summary while the shard is
+leaderless or overloaded."""
 
 WORKING_S = 900.0
-"""Time after a policy's last success in which a refusal is blamed on the context alone. Later the
-policy shows it too: providers also respond with 400 to wrong parameters, or without credit."""
+"""For this long after a policy's last success, a rejected request is blamed on the context alone.
+Later the policy shows the error too, because providers also return 400 for wrong parameters or
+missing credit."""
 
 REFUSED_CONTEXTS_MIN = 3
-"""Summaries are not healthy if a configuration has refused this many contexts, and has accepted
-none, for `WORKING_S`."""
+"""Summaries are reported as unhealthy once an endpoint has rejected this many contexts, and
+accepted none, for `WORKING_S`."""
 
 REVIEW_S = 1.0
-"""Interval between looks at the failing configurations."""
+"""Interval between updates of the health of summaries."""
 
 STOP_S = 2.0
-"""Longest time for which a run delays the end of its node."""
+"""Maximum time by which a running compaction delays the node's shutdown."""
 
 _LATE = VersionConflict, ContextNotFound, ContextTombstoned
-"""Errors that reject a correct result because it has come too late."""
+"""The errors that mean that the context changed or was deleted before its summary arrived."""
 
 
 @dataclass(slots=True)
 class CompactorCounters:
-    """Counters for metrics."""
+    """The totals of background compactions, which are exported as metrics."""
 
     running: int = 0
     done: int = 0
     seconds: float = 0.0
-    """Total duration of all runs."""
+    """Total duration of all compactions."""
 
 
 @dataclass(slots=True)
 class _Failing:
-    """A configuration of a tenant that has had no success since `since_s`."""
+    """A model or webhook that has only failed for one tenant since `since_s`."""
 
     policy: str
     compactor: Compactor
@@ -101,7 +104,7 @@ class _Failing:
     since_s: float
     last_s: float
     refused: set[str] = field(default_factory=set)
-    """Ids of contexts that it has refused, at most `REFUSED_CONTEXTS_MIN`."""
+    """The ids of up to `REFUSED_CONTEXTS_MIN` contexts that the endpoint has rejected."""
 
     @property
     def refuses_all(self) -> bool:
@@ -109,8 +112,11 @@ class _Failing:
 
 
 class Compactors:
-    """The compactors of one node. `run` works until it is cancelled. `jitter` returns numbers in
-    [0, 1). `tenant_of` returns the tenant of a context id; without it there is only one."""
+    """Runs a node's background compactions, which call summarizing models and webhooks.
+
+    `jitter` returns random numbers in [0, 1). `tenant_of` maps a context id to its tenant; by
+    default all contexts share one.
+    """
 
     def __init__(
         self,
@@ -136,22 +142,24 @@ class Compactors:
         self._tenant_of = tenant_of
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
-        """The contexts in work, with the address that each uses; empty until that is known."""
+        """The contexts being compacted, each with its endpoint's address, or "" until that is
+        known."""
         self._paused: dict[Key, str] = {}
-        """Those of them whose configuration is paused, with its last error. Their run fails without
-        a call, so that their windows get the warning."""
+        """The last error for each busy context whose circuit breaker is open. Its compaction fails
+        without a call, so that its window shows the warning."""
         self._served_s: dict[str, float] = {}
-        """By tenant, when it last got a slot."""
+        """When each tenant last started a compaction, for fair scheduling."""
         self._works_until_s: dict[str, float] = {}
-        """By policy; see `WORKING_S`."""
+        """For each policy, the time until which its last success shows that its settings work."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
-        """Number of configurations that are paused because they keep failing, for each tenant."""
+        """Return the number of open circuit breakers. There is one for each tenant and failing
+        endpoint."""
         return self.circuits.open_count(self._loop.time())
 
     async def run(self) -> None:
-        """Begin runs until cancelled."""
+        """Start compactions as contexts need them, until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._keep_reviewing(), name="failing compactors")
@@ -161,6 +169,7 @@ class Compactors:
                         self._busy[key] = ""
                         group.create_task(self._work(key), name="compaction")
                         await asyncio.sleep(0)  # The task ends at once unless it takes the slot.
+                        # It took a slot, which changes the fair order of the remaining candidates.
                         if key in self._busy:
                             break
                     if not keys:
@@ -169,7 +178,7 @@ class Compactors:
             await self._calls.close()
 
     async def _keep_reviewing(self) -> None:
-        """Forget the failures that no longer matter, and set the health from the others."""
+        """Periodically drop outdated failures, and derive the health of summaries from the rest."""
         while True:
             for config, one in list(self._failing.items()):
                 if (
@@ -191,8 +200,9 @@ class Compactors:
         self.circuits.note(config, self._loop.time(), has_failed=False)
 
     def _candidates(self) -> list[Key]:
-        """The contexts that may get a free slot, in order: by their tenant's number of runs, then
-        by its last turn, then by their own wait."""
+        """Return the waiting contexts in fair order: first the tenant with the fewest running
+        compactions, then the tenant served longest ago, then the context that has waited
+        longest."""
         if len(self._busy) >= self._options.compactions_max:
             return []
         waiting: defaultdict[str, list[Key]] = defaultdict(list)
@@ -207,12 +217,13 @@ class Compactors:
         return [key for tenant in tenants for key in waiting[tenant]]
 
     def _full_addresses(self) -> set[str]:
-        """One address never gets all slots: if it is slow, the others go on."""
+        """Return the endpoints that may not start another compaction. One slot is kept for the
+        others, so that a slow endpoint cannot block them."""
         most = max(1, self._options.compactions_max - 1)
         return {address for address, runs in Counter(self._busy.values()).items() if runs >= most}
 
     async def _work(self, key: Key) -> None:
-        """Shorten one context. Never raises."""
+        """Compact one context if it is ready. Errors are logged, never raised."""
         began_s = self._loop.time()
         try:
             run = await self._runs.begin(key, partial(self._pause_ms, key))
@@ -225,7 +236,8 @@ class Compactors:
             try:
                 await self._finish(run)
             except asyncio.CancelledError:
-                # The node stops. The next leader would wait for the deadline of the run.
+                # The node is stopping. Without this, the next leader would wait for the run's
+                # deadline.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(STOP_S):
                         await self._runs.fail(run, "The node stopped.", 0)
@@ -241,7 +253,8 @@ class Compactors:
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
-        """The time until a context may use its compactor. With 0 it has taken a slot."""
+        """Reserve a slot for a context's compaction and return 0, or return how long it must
+        wait."""
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
             if (due := self._runs.due.get(key)) is not None:
@@ -256,6 +269,7 @@ class Compactors:
 
     async def _finish(self, run: CompactorRun) -> None:
         config = self._tenant_of(run.context_id), repr(run.compactor)
+        # The key is watched from before the call, so that a change during the call is noticed.
         key = self._watch_key(run.compactor)
         limit_s = run.compactor.timeout_s
         late = f"There was no response within {limit_s:g} s (`timeout_s`)."
@@ -265,7 +279,8 @@ class Compactors:
                 await check_size(run, messages)
             await self._write(run, messages)
         except RunError as error:
-            # Also after a refusal: if that was the attempt after a pause, it must end the pause.
+            # A rejected input counts as a success here. It shows that the endpoint responds, so it
+            # must close an open circuit.
             if self.circuits.note(config, self._loop.time(), has_failed=error.blames_endpoint):
                 logger.warning(
                     "paused the compactor of policy %s, because it keeps failing",
@@ -286,7 +301,8 @@ class Compactors:
 
     @asynccontextmanager
     async def _charging(self, run: CompactorRun) -> AsyncIterator[list[Any]]:
-        """Adds the usage that is put into the list to the ledger, also after a `RunError`."""
+        """Yield a list for the model's usage reports, and record them when the block ends, even
+        with a `RunError`."""
         billed: list[Any] = []
         try:
             yield billed
@@ -320,7 +336,7 @@ class Compactors:
         raise AssertionError(f"no compactor for {type(run.compactor).__name__}")
 
     async def _inlined(self, run: CompactorRun) -> CompactorRun:
-        """The run with the files of its messages."""
+        """Return `run` with the contents of files inlined in its messages, for a webhook."""
         try:
             messages = await self._with_files(run.context_id, run.messages)
         except ApiError as error:
@@ -374,13 +390,13 @@ class Compactors:
 # --- configurations that keep failing ------------------------------------------------------------
 
 FAILURES_MAX = 5
-"""Number of failures in a row after which a configuration is not used."""
+"""Number of consecutive failures that open a circuit breaker."""
 
 CIRCUIT_BACKOFF = Backoff(first_s=10.0, max_s=300.0)
 
 FORGOTTEN_S = 900.0
-"""A configuration that is not used for this time after its pause has changed, or needs no more
-runs. Contexts that wait try again sooner."""
+"""Time after which an unused circuit breaker is forgotten. Waiting contexts would have retried
+sooner, so its policy has changed or has no more work."""
 
 
 @dataclass(slots=True)
@@ -391,9 +407,12 @@ class _Circuit:
 
 
 class Circuits:
-    """The failing configurations, each with its tenant. Not addresses: others may call the same one
-    with the right key. Not for all tenants: the messages of one may cause timeouts, or answers that
-    are too long. Times are monotonic."""
+    """Circuit breakers for models and webhooks, one per tenant and configuration. Times are
+    monotonic.
+
+    They are not per address, because another policy may call the same address with the right key.
+    They are per tenant, because one tenant's messages may cause timeouts or overlong answers.
+    """
 
     def __init__(self) -> None:
         self._failing: dict[Hashable, _Circuit] = {}
@@ -423,11 +442,12 @@ class Circuits:
         return circuit.failures == FAILURES_MAX
 
     def is_open(self, config: Hashable) -> bool:
-        """Whether a configuration is paused, or tried with single calls."""
+        """Return whether a circuit breaker is open, so that only occasional trial calls are
+        allowed."""
         return config in self._failing and self._failing[config].failures >= FAILURES_MAX
 
     def open_count(self, now_s: float) -> int:
-        """Number of configurations that are not used now."""
+        """Count the open circuit breakers, except those that have long been unused."""
         return sum(
             circuit.failures >= FAILURES_MAX and now_s < circuit.until_s + FORGOTTEN_S
             for circuit in list(self._failing.values())

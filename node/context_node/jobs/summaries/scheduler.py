@@ -1,16 +1,15 @@
-"""Finds the contexts of this node's shards that wait for a compactor outside the state machine,
-and begins their runs: one at a time for a context.
+"""Finds the contexts that need a summary or a webhook call, and reserves the messages to replace.
 
-A context is due when an append lifts its window above the trigger, and when this node becomes the
-leader of its shard. The compactor checks it again: the list may have too many contexts, but never
-too few.
+A context is queued when an append lifts its window above the compaction trigger, or when a new
+leader scans its shard. It is checked again before a compaction begins, so the queue may have too
+many contexts, but never too few.
 
-Messages that an append has evicted before they were replaced come first: a run reads them from the
+Messages that were evicted before they could be summarized come first, and are read from the
 history.
 
-A run reserves its range in the shard's log, so that no other node begins it too. Its result is
-written by `Writes.compact` like a rewrite by hand: for the range, and only if it was not
-rewritten since.
+Each attempt (a *run*) reserves its range in the shard's log, so that no other node starts it too.
+`Writes.compact` stores the result like a client's own compaction, and only if the range has not
+changed since.
 """
 
 import asyncio
@@ -68,7 +67,7 @@ from context_windows.window.window import Window
 # --- contexts that wait --------------------------------------------------------------------------
 
 WATCH_S = 0.5
-"""Interval between checks for new leaderships."""
+"""Interval between checks for shards that this node has begun to lead."""
 
 Key = tuple[int, str]
 """Shard and id of a context."""
@@ -76,45 +75,48 @@ Key = tuple[int, str]
 
 @dataclass(slots=True)
 class Due:
-    """A waiting context."""
+    """The scheduling state of a context that waits for compaction."""
 
     at_ms: int = 0
-    """It is not looked at before this time."""
+    """The earliest time to check the context again, in Unix milliseconds."""
     seen_version: int = -1
-    """The version at which it had nothing to replace."""
+    """The context's version when it was last found to have nothing to compact."""
     address: str = ""
-    """The endpoint that it waits for, because others use all its slots."""
+    """The endpoint at which the context waits for a free slot, if any."""
     tenant: str | None = None
-    """Whose share of the slots it uses; None until the runner has asked."""
+    """The context's tenant, for fair scheduling. None until it is looked up."""
 
 
 def find_compactor(replica: Replica, context: Context, plan: Plan) -> Compactor | None:
-    """The compactor that shortens a context. A deleted policy has none, so that its model or
-    webhook gets no more messages."""
+    """Return the model or webhook that compacts a context, if any. A deleted policy has none, so
+    that its endpoint gets no more messages."""
     policy = replica.machine.policies.get(context.meta.config.policy.ref or "")
     return None if policy is not None and policy.record.deleted else plan.strategy.compactor
 
 
 def needs_run(context: Context, plan: Plan) -> bool:
-    """Whether a context may have messages for its compactor."""
+    """Return whether a window is above its compaction trigger, or has evicted messages to
+    summarize."""
     return bool(context.meta.window.unsummarized) or is_above_trigger(context.window, plan)
 
 
 class DueContexts:
-    """Call `note` for every event; `run` looks for new leaderships until it is cancelled."""
+    """The queue of contexts that wait for compaction. Call `note` for every shard event, and keep
+    `run` running to scan the shards that this node begins to lead."""
 
     def __init__(self, shards: ShardDirectory) -> None:
         self._shards = shards
         self._due: dict[Key, Due] = {}
         self._terms: dict[int, int] = {}
-        """By shard, the term in which this node leads it and has examined it."""
+        """The Raft term in which this node, as leader, last scanned each shard."""
         self._changed = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._due)
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Look at the context of an event. Cheap, because it is called for every message."""
+        """Queue the event's context if it needs compaction. This must be cheap, because it runs for
+        every message."""
         context = replica.machine.contexts.get(event.context_id)
         if context is None:
             # After a purge, the next context with this id must not wait for the old one's run.
@@ -144,32 +146,32 @@ class DueContexts:
             self.add(key)
 
     def add(self, key: Key) -> None:
-        """Look at a context at once."""
+        """Queue a context to be checked immediately."""
         self._due[key] = Due()
         self.wake()
 
     def drop(self, key: Key) -> None:
-        """The context needs no compaction now."""
+        """Remove a context from the queue."""
         self._due.pop(key, None)
 
     def get(self, key: Key) -> Due | None:
         return self._due.get(key)
 
     def ready(self, now_ms: int, full: Container[str]) -> Iterator[tuple[Key, Due]]:
-        """The contexts to look at now, the longest waiting ones first. Those that wait for a slot
-        are among them as soon as their endpoint is not `full`."""
+        """Yield the contexts to check now, longest waiting first. A context that waits for a slot
+        is included as soon as its endpoint is not in `full`."""
         for key, due in self._due.copy().items():
             is_ready = due.at_ms <= now_ms or (due.address and due.address not in full)
             if is_ready:
                 yield key, due
 
     def wake(self) -> None:
-        """End every `changed`."""
+        """Wake all tasks that wait in `changed`."""
         self._changed.set()
         self._changed = asyncio.Event()
 
     async def changed(self, timeout_s: float) -> None:
-        """Wait until a context joins, at most `timeout_s`."""
+        """Wait until a context is queued or a slot is freed, at most `timeout_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
@@ -184,6 +186,7 @@ class DueContexts:
                     self.drop(key)
             for shard, replica in led.items():
                 term = replica.group.term
+                # A new leader's state is current only once it has applied an entry of its own term.
                 if self._terms.get(shard) != term and replica.applied_term == term:
                     self._terms[shard] = term
                     try:
@@ -219,24 +222,25 @@ T = TypeVar("T")
 # --- runs ----------------------------------------------------------------------------------------
 
 AGAIN_MS = 1_000
-"""Pause before a context is looked at again that has nothing to replace or refused a run."""
+"""Delay before checking a context again, if it had nothing to compact or the reservation failed."""
 
 ERROR_CHARS_MAX = 500
 """Maximum length of an error that a context shows. A part of it may come from the endpoint."""
 
 ITEMS_AT_ONCE = 100
-"""Number of items that are examined without a thread. It takes up to 0.5 ms, and for a few items
-the change to a thread and back costs more than the work."""
+"""Maximum number of window items processed on the event loop, which takes up to 0.5 ms. For so few,
+switching to a thread costs more than the work."""
 
 TURN_S = 0.05
-"""Longest time that an entry for a run waits for appends whose fsync it can share."""
+"""Maximum time that a compaction's log entry waits to share an fsync with clients' appends."""
 
 WRITE_MS = 5_000
-"""Time to write a result that came at the last moment."""
+"""Time added to a compaction's deadline, for storing a result that arrives just before the
+timeout."""
 
 FAILURE_MS = 15 * 60_000
-"""Time for which a failure counts after its context has stopped waiting. Other waiting contexts try
-again sooner, and renew it."""
+"""How long a policy shows an error after the failed context has left the queue. Other waiting
+contexts retry sooner, and so renew the error."""
 
 MESSAGES_PER_READ = 8
 
@@ -245,34 +249,34 @@ ReadMessages = Callable[[Replica, Context, list[Range]], Awaitable[list[StoredMe
 
 
 class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
-    """A range that a compactor must replace. Its replacement is valid if no message of the range
-    was rewritten after `version`."""
+    """One attempt to replace a range of a window's messages through a model or a webhook. The
+    result is accepted only if that range has not changed since `version`."""
 
     key: Key
     name: str
-    """Unique in the cluster; the same for every attempt to deliver this run."""
+    """An id that is unique in the cluster, used as the idempotency key and the `webhook-id`."""
     number: int
     compactor: Compactor
     failures: int
-    """Failed runs of the context since the last success."""
+    """Number of the context's failed compactions since its last success."""
     context_id: str
     policy: str
     covers: tuple[int, int]
     version: int
     incarnation: int
     used_tokens: int
-    """What the range costs in the window."""
+    """The token count of the messages to replace."""
     max_tokens: int
     """The maximum size of the replacement."""
     tokenizer: str
     model: str
     messages: bytes
-    """A JSON array."""
+    """The messages to replace, as a JSON array."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The last failure of a policy's runs on this node."""
+    """The last error of a policy's model or webhook on this node."""
 
     at_ms: int
     text: str
@@ -281,14 +285,15 @@ class Failure:
 
 
 class Scheduler:
-    """Begins and fails runs on the shards that this node leads."""
+    """Records the start and the failure of compactions in the logs of the shards that this node
+    leads."""
 
     def __init__(
         self, store: ReplicaStore, rules: Rules, now_ms: Callable[[], int], read: ReadMessages
     ) -> None:
         self.due = DueContexts(store.shards)
         self._errors: dict[str, Failure] = {}
-        """By policy, if its last run on this node failed."""
+        """The error of each policy whose last compaction on this node failed."""
         self._store = store
         self._shards = store.shards
         self._rules = rules
@@ -296,8 +301,8 @@ class Scheduler:
         self._now_ms = now_ms
 
     def errors(self) -> dict[str, str]:
-        """By policy, why the last run on this node failed. Failures with earlier settings of the
-        policy do not count."""
+        """Return each policy's recent compaction error on this node. Errors from before a change of
+        the policy are left out."""
         found = {}
         for name, error in self._errors.items():
             is_waiting = self.due.get(error.key) is not None
@@ -315,15 +320,19 @@ class Scheduler:
         )
 
     async def turn(self) -> None:
-        """Wait until an entry for a run hardly delays the appends."""
+        """Wait briefly for the next batch of appends, so that a compaction's log entry can share
+        its fsync."""
         await self._store.next_batch(TURN_S)
 
     async def begin(
         self, key: Key, pause_ms: Callable[[Compactor, bool], int]
     ) -> CompactorRun | None:
-        """Reserve the range of a waiting context that must be replaced next. None if there is
-        nothing to do now. `pause_ms` returns the time until the compactor may be used; 0 for
-        now. It also gets whether the context shows an error."""
+        """Choose and reserve the next range of a context to compact. None if there is nothing to do
+        now.
+
+        `pause_ms` is called with the compactor and whether the context already shows an error. It
+        returns how long the context must wait, or 0.
+        """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
         if due is None or replica is None or not replica.leads:
@@ -349,6 +358,8 @@ class Scheduler:
             choose = partial(choose_range, window, plan, compactor.max_tokens, meta.last_seq)
             choice = await in_thread_if(len(items) > ITEMS_AT_ONCE, choose)
         if choice is None:
+            # Drop the context only if it is unchanged since the last check. An append during the
+            # awaits above would not have queued it again.
             if due.seen_version == version:
                 self.due.drop(key)
             due.seen_version = version
@@ -365,6 +376,7 @@ class Scheduler:
             return None
         due.at_ms = until_ms
         run = await _read_run(key, meta, items, begun.number, choice, compactor)
+        # The context may have changed during the awaits. Erased messages must not be sent out.
         current = replica.context(key[1])
         if current is None or current.meta.incarnation != run.incarnation:
             return None
@@ -378,8 +390,9 @@ class Scheduler:
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
     ) -> tuple[int, list[Item]]:
-        """`first_gap`, with the items of as many messages as bring a window to its trigger. No
-        items if the history cannot be read."""
+        """Read the oldest messages that were evicted without a summary, until they reach the
+        compaction trigger. Returns the first seq of their range and their items, or no items if the
+        read fails."""
         if not (evicted := context.meta.window.unsummarized):
             return 0, []
         unseen = without(evicted, context.meta.visible().ranges)
@@ -391,6 +404,7 @@ class Scheduler:
             while batch := Branch(ranges).after(seq, MESSAGES_PER_READ):
                 for row in await self._read(replica, context, batch):
                     item, seq = live_item(row.seq, row.body, info_decoder.decode(row.info)), row.seq
+                    # Never stop before a tool result, which would separate it from its call.
                     if is_above_trigger(found, plan) and all(
                         each.kind != RESULT for each in item.parts
                     ):
@@ -410,8 +424,8 @@ class Scheduler:
         now_ms: int,
         pause_ms: Callable[[Compactor, bool], int],
     ) -> tuple[Context, Plan, Compactor] | None:
-        """The context with its plan and compactor, if a run may begin now. Otherwise sets the time
-        of the next look."""
+        """Return the context with its plan and compactor if a compaction may begin now. Otherwise
+        reschedule or drop the context, and return None."""
         context = replica.context(key[1])
         if context is None or context.meta.status != ACTIVE:
             self.due.drop(key)
@@ -439,8 +453,8 @@ class Scheduler:
     async def fail(
         self, run: CompactorRun, error: str, retry_in_ms: int, *, blames_policy: bool = False
     ) -> None:
-        """Note that a run has no result. The context shows `error`, a sentence without contents of
-        messages. So does the policy, with `blames_policy`."""
+        """Record that a compaction failed. The context shows `error`, which must not quote
+        messages. With `blames_policy`, the policy shows it too."""
         error = error[:ERROR_CHARS_MAX]
         if blames_policy:
             self._errors[run.policy] = Failure(self._now_ms(), error, run.key, run.compactor)
@@ -460,8 +474,8 @@ class Scheduler:
             accepted(await replica.propose(command))
 
     async def charge(self, run: CompactorRun, tenant: str, billed: Sequence[object]) -> None:
-        """Add the `usage` of each response of a run's model to the ledger. It is lost if this node
-        no longer leads the shard."""
+        """Add the tokens that a summary used to the tenant's daily usage. They are not recorded if
+        this node no longer leads the shard."""
         replica = self._shards.held(run.key[0])
         if replica is None or not isinstance(run.compactor, Summarize):
             return
@@ -473,7 +487,8 @@ class Scheduler:
                 accepted(await replica.propose(NoteUsage(self._now_ms(), charge)))
 
     def finish(self, run: CompactorRun) -> None:
-        """The result is written. Look at the context again: it may need another run."""
+        """Clear the policy's error after a successful compaction, and check whether the context
+        needs another."""
         self._errors.pop(run.policy, None)
         if self.due.get(run.key) is not None:
             self.due.add(run.key)
@@ -487,7 +502,7 @@ async def _read_run(
     choice: Choice,
     compactor: Compactor,
 ) -> CompactorRun:
-    """The run with the messages of its range among `items`."""
+    """Build the compaction job for the chosen range, with its messages taken from `items`."""
     read = partial(_read_range, items, choice, meta.last_seq)
     messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
     return CompactorRun(
@@ -510,7 +525,7 @@ async def _read_run(
 
 
 def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, int]:
-    """The messages of a range as a JSON array, and what they cost."""
+    """Return the chosen messages as a JSON array, and their token count."""
     inside = items_in(items, choice.first, choice.last, last_seq)
     messages = b"[%b]" % b",".join([item.body for item in inside])
     return messages, sum(item.tokens for item in inside)

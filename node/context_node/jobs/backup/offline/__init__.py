@@ -1,9 +1,8 @@
-"""Reads the data directories of stopped nodes, for a backup after the loss of a majority.
+"""Recovers data from the directories of stopped nodes, for a backup after quorum is lost.
 
     with open_survivors(paths, scratch) as survivors:
-        for shard in survivors.shards:
-            await survivors.recover(shard)
-        survivors.paths, survivors.warnings()
+        databases = [await survivors.recover(shard) for shard in survivors.groups]
+        print(survivors.warnings())
 
 Invariant: the directories are only read. All work happens on copies in `scratch`.
 """

@@ -1,13 +1,12 @@
-"""Copies a damaged or trimmed state database to a new one in which every history is complete.
+"""Copies a shard's damaged or incomplete database to a new one without gaps in any history.
 
-Lost messages come from the archive if it has them. A context that still lacks a row is created
-again as by a restore from an archive: with a placeholder for each lost message, so that all seqs
-stay, and without its past windows and idempotency keys. So is a context with a lost file, which
-would fail every read: a note takes the place of the part that had it.
+Missing messages come from the archive if it has them. A context that still lacks a row is recreated
+without its past windows and idempotency keys. Each lost message gets a placeholder, so that all
+seqs stay the same. A lost file would fail every read, so its context is recreated too, with a note
+in place of the file.
 
-`Replay` applies commands to a state database outside a node.
-
-The files of a recovered state database are read from its chunks or from the object storage.
+This module also applies log entries outside a node (`Replay`), and reads the files of a recovered
+database.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
@@ -85,7 +84,8 @@ from context_windows.window.items import Info, timestamp
 from context_windows.window.preambles import NO_PREAMBLE
 
 ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
-"""(id, incarnation, first, last): those of the messages [first, last] that the archive has."""
+"""A function (context id, incarnation, first, last) that returns the archived messages with seqs in
+[first, last]."""
 
 LOST_TEXT = "[This message was lost.]"
 LOST_FILE_TEXT = "[This file was lost.]"
@@ -106,7 +106,8 @@ NO_BUCKET = (
 
 
 class Replay:
-    """The state machine of a database. All methods raise `StorageError`."""
+    """Applies Raft log entries to a shard's database without a running node. All methods raise
+    `StorageError`."""
 
     def __init__(self, store: StateStore) -> None:
         self.machine = read_machine(store.applied(), store.policies())
@@ -114,10 +115,11 @@ class Replay:
         self._index, self._term = store.applied().index, store.applied().term
 
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
-        """Apply the entries that follow the database's state, and store their effects.
-        `rebuilt` are the ids of contexts that have another window than at that time.
-        Raises `BackupRefused` for an entry whose rules this version lacks, and
-        `msgspec.DecodeError` for a command of a newer version."""
+        """Apply the log entries that the database lacks, and store their effects.
+
+        `rebuilt` names the contexts whose windows a repair has changed. Raises `BackupRefused` for
+        an entry that needs another release, and `msgspec.DecodeError` for an unknown command.
+        """
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
@@ -136,7 +138,7 @@ class Replay:
         self.flush()
 
     def apply(self, index: int, command: Command) -> CommandResult:
-        """Apply a command as that of entry `index`."""
+        """Apply a command as if it were the log entry at `index`."""
         machine = self.machine
         if reads_rows := needs_stored_rows(command, machine):
             self.flush()
@@ -151,7 +153,7 @@ class Replay:
         return result
 
     def flush(self) -> None:
-        """Store all changes."""
+        """Write all pending changes to the database, and unload the contexts."""
         conf_state = self._store.applied().conf_state
         self._store.flush(state_changes(self.machine, self._index, self._term, conf_state))
         self.machine.changes = Changes()
@@ -164,14 +166,15 @@ class Replay:
 
 
 class Repair:
-    """`losses` has a sentence for each context that is not as it was. `lost_files` are digests."""
+    """Salvages a damaged shard database into a new one. `lost_files` has the digests of files to
+    remove. Afterwards, `losses` tells the user what could not be saved."""
 
     def __init__(
         self, old: StateStore, archive: ReadArchive | None, lost_files: Collection[bytes] = ()
     ) -> None:
         self.losses: list[str] = []
         self.rebuilt: list[str] = []
-        """The ids of the contexts that have got a new window."""
+        """The ids of the contexts whose windows had to be rebuilt."""
         self._old = old
         self._archive = archive
         self._lost_files = lost_files
@@ -235,7 +238,7 @@ class Repair:
     async def _copy_context(
         self, source: apsw.Connection, target: apsw.Connection, row: ContextRow
     ) -> bool:
-        """Returns False if a row is lost."""
+        """Copy all rows of a context to `target`. Returns False if a row or a file is lost."""
         for table in (*_LOADED_TABLES, "preambles", "file_holders"):
             if not _copy_rows(source, target, table, f"ordinal={row.ordinal}"):
                 return False
@@ -244,16 +247,19 @@ class Repair:
                 return False
             packed = pack(message.body, message.info)
             target.execute(tables.PUT_MESSAGE, (rowid(row.ordinal, seq), packed))
+        # The context's own row comes last, so that a context with losses does not exist yet.
         target.execute(tables.PUT_CONTEXT, row)
         return True
 
     async def _messages(
         self, row: ContextRow, meta: ContextMeta
     ) -> AsyncIterator[tuple[int, StoredMessage | None]]:
-        """The messages of a context by seq; None for a lost one."""
+        """Yield each seq of a context with its message, from the database or else the archive. A
+        lost message is None."""
         for low in range(1, meta.last_seq + 1, PAGE_MESSAGES):
             seqs = range(low, min(meta.last_seq + 1, low + PAGE_MESSAGES))
             found: dict[int, StoredMessage] = {}
+            # One message at a time, so that a damaged row does not take its neighbours with it.
             for seq in seqs:
                 with suppress(StorageCorrupt):
                     for one in self._old.messages(row.ordinal, [(seq, seq)]):
@@ -329,7 +335,8 @@ class Repair:
 async def read_file_page(
     connection: apsw.Connection, bucket: Destination | None, query: FileQuery
 ) -> bytes:
-    """The encoded response to a query. Raises `BackupError`."""
+    """Read a page of a file from a recovered database, and encode it as a node would. Raises
+    `BackupError`."""
     statement = "SELECT record FROM file_holders WHERE ordinal=? AND digest=?"
     size = decode_held(connection.execute(statement, (query.ordinal, query.digest)).get).size_bytes
     stop = min(size, query.start + FILE_PAGE_BYTES)
@@ -352,7 +359,8 @@ async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> 
 
 
 def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
-    """Copy the rows of a load that the log may complete. Returns False if some are damaged."""
+    """Copy the rows of an unfinished fork or restore, which later log entries may complete. Returns
+    False if any are damaged."""
     span = f"row_id BETWEEN {rowid(ordinal, 0)} AND {rowid(ordinal, SEQ_MASK)}"
     return _copy_rows(source, target, "messages", span) and all(
         _copy_rows(source, target, table, f"ordinal={ordinal}") for table in _LOADED_TABLES
@@ -360,7 +368,7 @@ def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -
 
 
 def _copy_rows(source: apsw.Connection, target: apsw.Connection, table: str, where: str) -> bool:
-    """Returns False if some rows are damaged."""
+    """Copy the matching rows of a table. Stops at the first damaged row, and then returns False."""
     try:
         row: tuple[Any, ...]
         for row in source.execute(f"SELECT * FROM {table} WHERE {where}"):
@@ -371,7 +379,7 @@ def _copy_rows(source: apsw.Connection, target: apsw.Connection, table: str, whe
 
 
 def _copy_contents(source: apsw.Connection, target: apsw.Connection) -> None:
-    """Copy all chunks and names of objects that can be read."""
+    """Copy all readable file chunks, and the references to files in object storage."""
     _copy_rows(source, target, "file_objects", "1")
     with suppress(apsw.CorruptError, apsw.IOError):
         for (number,) in source.execute("SELECT rowid FROM file_chunks"):
@@ -394,7 +402,7 @@ def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
 
 
 def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage:
-    """The message with a note in place of each part that has one of these files."""
+    """Replace each part of a message that has one of these lost files with a short note."""
     body, info = msgspec.json.decode(message.body), info_decoder.decode(message.info)
     parts, tokens = list(info.parts), info.tokens
     for position, part in enumerate(info.parts):
@@ -411,7 +419,7 @@ def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage
 
 
 def _without(extents: list[Extent], lost: set[int]) -> list[Extent]:
-    """The extents without those messages."""
+    """Remove the lost messages from a window's stored list of contents."""
     kept: list[Extent] = []
     for extent in extents:
         if isinstance(extent, Unchanged):
@@ -436,8 +444,8 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:
-    """The command without the versions in its basis. In a rebuilt context these would make every
-    command stale, also those that the cluster has acknowledged."""
+    """Remove a command's check that the window is unchanged. In a rebuilt context the check would
+    reject every command, even those that the cluster has acknowledged."""
     if command.basis is None:
         return command
     return replace(command, basis=replace(command.basis, epoch=None, version=None))
@@ -451,7 +459,8 @@ async def _read_content(
     start: int,
     stop: int,
 ) -> bytes | None:
-    """The chunks from `start` to `stop`; None if one is missing or corrupt."""
+    """Read a byte range of a file from the database or object storage. None if any chunk is missing
+    or corrupt."""
     numbers = range(start // CHUNK_BYTES, chunk_count(stop))
     chunks = [connection.execute(CHUNK, (digest, number)).get for number in numbers]
     if all(chunks):

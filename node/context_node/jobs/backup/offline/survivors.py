@@ -32,25 +32,28 @@ from context_node.storage.sqlite import MARK_SUFFIX, connect
 from context_windows.window.items import timestamp
 
 _ATTEMPTS = (("", "-wal", MARK_SUFFIX), ("", "-wal"), ("",))
-"""The files of a database to open. Without its mark, a WAL is read up to its first damage."""
+"""The sets of file suffixes to try when opening a database, most complete first. Without its marker
+file, a WAL is read up to the first damage."""
 
 LOSSES_MAX = 1_000
-"""Maximum number of sentences about single contexts."""
+"""Maximum number of warnings about losses in individual contexts."""
 
 
 @dataclass(slots=True)
 class Directory:
-    """A data directory. `cluster_id` is empty and `shards` is 0 if no file says them."""
+    """The data directory of a stopped node. `cluster_id` is empty and `shards` is 0 if they cannot
+    be read from it."""
 
     path: Path
     cluster_id: str = ""
     shards: int = 0
     replicas: dict[int, RecoveredShard] = field(default_factory=dict)
-    """By shard, as far as the log can be read."""
+    """The Raft state of each shard, as far as the node's log is readable."""
     has_whole_log: bool = False
 
     def state_files(self) -> Iterator[tuple[int, Path]]:
-        """The state databases with their shards. An intact log names the valid ones."""
+        """Yield (shard, path) for each shard database. If the log is intact, obsolete databases are
+        skipped."""
         for path in sorted(self.path.glob("state/*")):
             if name := STATE_NAME.fullmatch(path.name):
                 replica = self.replicas.get(shard := int(name[1]))
@@ -64,13 +67,13 @@ class StateCopy:
 
     store: StateStore
     is_whole: bool
-    """False if it opened only without some of its commits."""
+    """Whether the database opened with all its commits. False if damaged ones had to be dropped."""
 
 
 @contextmanager
 def open_directory(path: Path, scratch: Path) -> Iterator[Directory]:
-    """Read a directory's log. No node can start on it until the block ends. Raises `BackupRefused`
-    and `OSError`."""
+    """Read the Raft log in a data directory, and lock the directory so that no node starts on it.
+    Raises `BackupRefused` and `OSError`."""
     with ExitStack() as stack:
         # Not `DiskAccess.lock`, which creates the file. A failing disk is often mounted read-only.
         with suppress(FileNotFoundError):
@@ -100,21 +103,22 @@ def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """A state, and the entries of any log that continue it."""
+    """One way to recover a shard: a replica's database, and later log entries from any replica."""
 
     state: StateCopy
     entries: list[LoggedEntry]
 
     @property
     def end(self) -> tuple[int, int]:
-        """(term, index) of its last entry."""
+        """The (term, index) of the last log entry that this recovery includes."""
         applied = self.state.store.applied()
         index, term = self.entries[-1][:2] if self.entries else (applied.index, applied.term)
         return term, index
 
 
 class Survivors:
-    """The surviving directories of one cluster. Call `recover` for each of `groups`."""
+    """Recovers shards from a cluster's surviving data directories. Call `recover` for each shard in
+    `groups`."""
 
     def __init__(self, directories: Sequence[Directory], scratch: Path) -> None:
         """Raises `BackupRefused` for directories of several clusters."""
@@ -134,20 +138,25 @@ class Survivors:
         self._absent: list[int] = []
         self._damaged: list[int] = []
         self._uncertain: dict[int, int] = {}
-        """By shard that may lack acknowledged writes: the time of the last write that it has."""
+        """The time of the last recovered write, for each shard that may lack acknowledged
+        writes."""
         self._losses: list[str] = []
 
     async def recover(
         self, shard: int, archive: ReadArchive | None = None, bucket: Destination | None = None
     ) -> Path:
-        """A new database with the newest state of a group; an empty one if no replica survived.
-        Raises `StorageError`, `OSError`, and the errors of `archive` and of `bucket`, the object
-        storage of files."""
+        """Recover a shard's newest state into a new database, which is empty if no replica
+        survived.
+
+        `bucket` is the object storage with attached files. Raises `StorageError`, `OSError`, and
+        the errors of `archive` and `bucket`.
+        """
         path = await self.recover_state(shard, archive)
         return Path(await self._without_lost_files(str(path), shard, bucket))
 
     async def recover_state(self, shard: int, archive: ReadArchive | None = None) -> Path:
-        """As `recover`, but without checking the contents of files."""
+        """Recover a shard's newest state into a new database, without checking its attached
+        files."""
         copies = [
             copy
             for number, path in enumerate(self._files.get(shard, ()))
@@ -177,12 +186,12 @@ class Survivors:
 
     @property
     def may_lack_erasures(self) -> bool:
-        """Whether a recovered group was missing, damaged or possibly out of date."""
+        """Whether any recovered shard was missing, damaged or possibly out of date."""
         return bool(self._absent or self._uncertain or self._damaged)
 
     def warnings(self) -> list[str]:
-        """What the recovered groups may lack, in sentences. Empty if they have every acknowledged
-        write."""
+        """Describe for the user what the recovered shards may lack. Empty if they have every
+        acknowledged write."""
         said = [
             f"The log in {one.path} is damaged or missing."
             for one in self._directories
@@ -221,6 +230,8 @@ class Survivors:
             for replica, entries in logs:
                 terms = [replica.truncated_term, *(entry[1] for entry in entries)]
                 done = applied.index - replica.truncated_index
+                # Raft's log matching: a log continues a database if it has the same term at the
+                # applied index.
                 if 0 <= done < len(entries) and terms[done] == applied.term:
                     yield _Choice(copy, entries[done:])
 
@@ -240,8 +251,8 @@ class Survivors:
         return store
 
     async def _without_lost_files(self, path: str, shard: int, bucket: Destination | None) -> str:
-        """The database, or another one in its place. This follows the log, whose messages may have
-        a file of the state."""
+        """Return the path of a database that refers to no lost files, repairing it if needed. This
+        runs after the log is replayed, because logged messages may refer to such files too."""
         with closing(connect(path, REAL_DISK)) as connection:
             lost = await find_lost(connection, bucket)
         if not lost:
@@ -255,7 +266,8 @@ class Survivors:
         return new.path
 
     def _has_all_writes(self, shard: int, chosen: _Choice) -> bool:
-        """Whether every majority of the shard's voters includes one whose whole log was read."""
+        """Return whether the recovery is sure to include every acknowledged write. It is if every
+        majority of the shard's voters includes a replica whose whole log was read."""
         members = ConfState.decode(chosen.state.store.applied().conf_state)
         if any(kind != EntryKind.NORMAL for _, _, kind, _, _ in chosen.entries):
             return False  # the voters have changed
@@ -267,6 +279,8 @@ class Survivors:
                 if ((entries[-1][1], entries[-1][0]) if entries else (term, index)) > chosen.end:
                     return False  # no state fits this log
                 read.add(replica.replica_id)
+        # A joint configuration commits with a majority of both halves, so covering either is
+        # enough.
         halves = [half for half in (members.voters, members.voters_outgoing) if half]
         return any(len(set(half) - read) <= len(half) // 2 for half in halves)
 
@@ -301,7 +315,8 @@ def _read_log(directory: Directory, copy: Path) -> None:
 
 
 def _copy(original: Path, copy: Path, suffixes: tuple[str, ...]) -> bool:
-    """Returns whether the database exists. SQLite would take an empty file for a new one."""
+    """Copy a database's files, and return whether it exists. An empty file counts as missing,
+    because SQLite would take it for a new database."""
     remove_database(str(copy), REAL_DISK)
     for suffix in suffixes:
         with suppress(FileNotFoundError):
@@ -320,7 +335,7 @@ def _is_intact(copy: StateCopy) -> bool:
 
 
 def _named(shards: list[int]) -> str:
-    """Like "shards 0–3, 7"."""
+    """Format shard numbers as ranges, such as "shards 0–3, 7"."""
     runs: list[list[int]] = []
     for shard in sorted(shards):
         if runs and runs[-1][-1] == shard - 1:
