@@ -163,23 +163,7 @@ class Verifier:
     async def _context(self, view: dict[str, Any], row: ArchivedContextRow | None) -> None:
         context_id, incarnation = view["id"], int(view["incarnation"])
         upto = int(view["archived_seq"])
-        late = int(view["last_seq"]) - upto
-        if late and row is not None:
-            late -= await self._count_unsealed(row, upto, int(view["last_seq"]))
-        if late:
-            self.report.late_messages += late
-            self._found(LATE, context_id, f"{late:,} messages, from {upto + 1} on")
-        position = None if row is None else row.archived_seq
-        if upto > (position or 0):
-            # These messages may have been archived after the archive's contexts were listed.
-            position = await self._archive.position(context_id, incarnation)
-        if upto > (position or 0):
-            state = (
-                "the context has no row"
-                if position is None
-                else f"the context's row has {position}"
-            )
-            self._found("missing", context_id, f"{upto:,} messages were confirmed, but {state}")
+        await self._check_position(view, row)
         if not upto:
             return
         try:
@@ -204,6 +188,29 @@ class Verifier:
             )
         if row is not None:
             await self._files(row, upto)
+
+    async def _check_position(self, view: dict[str, Any], row: ArchivedContextRow | None) -> None:
+        """Report a context's messages that are not archived yet, and an archive that has fewer
+        messages than it confirmed to the cluster."""
+        context_id, incarnation = view["id"], int(view["incarnation"])
+        upto = int(view["archived_seq"])
+        late = int(view["last_seq"]) - upto
+        if late and row is not None:
+            late -= await self._count_unsealed(row, upto, int(view["last_seq"]))
+        if late:
+            self.report.late_messages += late
+            self._found(LATE, context_id, f"{late:,} messages, from {upto + 1} on")
+        position = None if row is None else row.archived_seq
+        if upto > (position or 0):
+            # These messages may have been archived after the archive's contexts were listed.
+            position = await self._archive.position(context_id, incarnation)
+        if upto > (position or 0):
+            state = (
+                "the context has no row"
+                if position is None
+                else f"the context's row has {position}"
+            )
+            self._found("missing", context_id, f"{upto:,} messages were confirmed, but {state}")
 
     async def _files(self, row: ArchivedContextRow, upto: int) -> None:
         """Check the files of the archived messages up to `upto` against their hashes."""

@@ -244,15 +244,7 @@ class Archiver:
             self._copier.archive_id = await self._archive.open(self._cluster_id())
             self._is_open = True
         self._begin_turns(led)
-        if self._turns:
-            await asyncio.wait(self._turns.values(), timeout=self._options.flush_s)
-        done = {
-            shard: self._turns.pop(shard)
-            for shard, task in list(self._turns.items())
-            if task.done()
-        }
-        # A turn is cancelled when its shard closes while it waits for the log.
-        ended = {shard: task.result() for shard, task in done.items() if not task.cancelled()}
+        ended = await self._collect_turns()
         has_written = any(turn.has_written for turn in ended.values())
         errors = [turn.error for turn in ended.values() if turn.error is not None]
         shared = [
@@ -269,6 +261,19 @@ class Archiver:
         if not self._retries:
             self._note_success()
         return any(turn.has_more for turn in ended.values())
+
+    async def _collect_turns(self) -> dict[int, TurnResult]:
+        """Wait up to one flush interval for the shards' copy tasks, and return the results of those
+        that have finished. The others keep running."""
+        if self._turns:
+            await asyncio.wait(self._turns.values(), timeout=self._options.flush_s)
+        done = {
+            shard: self._turns.pop(shard)
+            for shard, task in list(self._turns.items())
+            if task.done()
+        }
+        # A turn is cancelled when its shard closes while it waits for the log.
+        return {shard: task.result() for shard, task in done.items() if not task.cancelled()}
 
     def _note_success(self) -> None:
         """Update the archive's health after a round without errors. Lost messages or a large

@@ -17,7 +17,7 @@ import msgspec
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.health.services import ServiceHealth
-from context_node.jobs.archive.batches import Backlog, BatchLimits, ContextFiles, next_batch
+from context_node.jobs.archive.batches import Backlog, Batch, BatchLimits, ContextFiles, next_batch
 from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing
 from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.archive.rows import ArchivedContext
@@ -239,6 +239,11 @@ class Copier:
         await self._keep_files(replica, led, files)
         # Only after the commit, because messages that are recorded as archived can be trimmed (H6).
         accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.positions))))
+        self._note_copied(replica, led, batch)
+        return TurnResult(has_written=True, has_more=batch.is_full(self._limits))
+
+    def _note_copied(self, replica: Replica, led: LedShard, batch: Batch) -> None:
+        """Update the metrics and the shard's backlog after a batch is recorded as archived."""
         self.counters.batches += 1
         self.counters.messages += len(batch.messages)
         self.counters.bytes += batch.bytes
@@ -257,7 +262,6 @@ class Copier:
             )
             if position.context_id in led.again:
                 self._continue_again(replica, led, context, position)
-        return TurnResult(has_written=True, has_more=batch.is_full(self._limits))
 
     def _note_missing(
         self,

@@ -7,6 +7,7 @@ only then checks that their manifest still exists. So one of the two always noti
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -97,25 +98,31 @@ def expired(
         owner = entry.manifest.cluster_id if entry.manifest else None
         if owner in heirs or (owner or "").startswith(cluster):
             by_cluster[heirs.get(owner or "", owner)].append(entry)
-    doomed = []
-    for own in by_cluster.values():
-        # A damaged backup, or one that lacks something, never takes the place of a sound one.
-        sound = [position for position, entry in enumerate(own) if entry.is_sound]
-        has_rule = bool(sound) and retention != Retention()
-        first_kept = sound[-min(len(sound), retention.keep_last or 1)] if has_rule else 0
-        for position, entry in enumerate(own):
-            if entry.is_finished:
-                age_ms, kept_ms = now_ms - entry.started_at_ms, retention.keep_for_ms
-                is_doomed = position < first_kept and (kept_ms is None or age_ms > kept_ms)
-            else:
-                is_superseded = bool(sound) and position < sound[-1]
-                has_failed = entry.manifest is not None and entry.manifest.has_failed
-                limit_ms = SUPERSEDED_MS if is_superseded else ABANDONED_MS
-                is_silent = now_ms - entry.written_at_ms >= limit_ms
-                is_doomed = is_silent or (is_superseded and has_failed)
-            if is_doomed:
-                doomed.append(entry)
-    return doomed
+    return [
+        entry
+        for own in by_cluster.values()
+        for entry in _expired_in_cluster(own, retention, now_ms)
+    ]
+
+
+def _expired_in_cluster(backups: list[Entry], retention: Retention, now_ms: int) -> Iterator[Entry]:
+    """Yield the expired and abandoned backups of one cluster, given oldest first."""
+    # A damaged backup, or one that lacks something, never takes the place of a sound one.
+    sound = [position for position, entry in enumerate(backups) if entry.is_sound]
+    has_rule = bool(sound) and retention != Retention()
+    first_kept = sound[-min(len(sound), retention.keep_last or 1)] if has_rule else 0
+    for position, entry in enumerate(backups):
+        if entry.is_finished:
+            age_ms, kept_ms = now_ms - entry.started_at_ms, retention.keep_for_ms
+            is_doomed = position < first_kept and (kept_ms is None or age_ms > kept_ms)
+        else:
+            is_superseded = bool(sound) and position < sound[-1]
+            has_failed = entry.manifest is not None and entry.manifest.has_failed
+            limit_ms = SUPERSEDED_MS if is_superseded else ABANDONED_MS
+            is_silent = now_ms - entry.written_at_ms >= limit_ms
+            is_doomed = is_silent or (is_superseded and has_failed)
+        if is_doomed:
+            yield entry
 
 
 async def _remove(destination: Destination, entry: Entry) -> bool:

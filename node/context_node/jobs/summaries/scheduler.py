@@ -376,16 +376,20 @@ class Scheduler:
             return None
         due.at_ms = until_ms
         run = await _read_run(key, meta, items, begun.number, choice, compactor)
-        # The context may have changed during the awaits. Erased messages must not be sent out.
-        current = replica.context(key[1])
+        return run if await self._confirm(replica, run) else None
+
+    async def _confirm(self, replica: Replica, run: CompactorRun) -> bool:
+        """Return whether a reserved compaction is still valid, and cancel it if not. The context
+        may have changed during the reservation, and erased messages must not be sent out."""
+        current = replica.context(run.context_id)
         if current is None or current.meta.incarnation != run.incarnation:
-            return None
-        is_stale = current.was_rewritten_since(version, *run.covers)  # as by an erasure
+            return False
+        is_stale = current.was_rewritten_since(run.version, *run.covers)  # as by an erasure
         plan = replica.plan(current, self._rules)
-        if is_stale or find_compactor(replica, current, plan) != compactor:
+        if is_stale or find_compactor(replica, current, plan) != run.compactor:
             await self.fail(run, "", 0)
-            return None
-        return run
+            return False
+        return True
 
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
@@ -404,10 +408,9 @@ class Scheduler:
             while batch := Branch(ranges).after(seq, MESSAGES_PER_READ):
                 for row in await self._read(replica, context, batch):
                     item, seq = live_item(row.seq, row.body, info_decoder.decode(row.info)), row.seq
-                    # Never stop before a tool result, which would separate it from its call.
-                    if is_above_trigger(found, plan) and all(
-                        each.kind != RESULT for each in item.parts
-                    ):
+                    # Stopping before a tool result would separate it from its call.
+                    is_tool_result = any(part.kind == RESULT for part in item.parts)
+                    if is_above_trigger(found, plan) and not is_tool_result:
                         ranges = []
                         break
                     found.join(item)
