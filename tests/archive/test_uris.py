@@ -7,7 +7,12 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from context_node.jobs.archive.connections import NOT_ASKED, read_file, unchecked_hosts, usable
+from context_node.jobs.archive.connections import (
+    LIBPQ_ONLY_PARAMETERS,
+    read_file,
+    unchecked_hosts,
+    usable,
+)
 from context_node.jobs.archive.errors import ArchiveError
 from context_node.jobs.archive.postgres import Postgres, PostgresOptions
 from support.archive.archive_calls import QUICK, metric
@@ -41,7 +46,9 @@ def test_only_parameters_for_libpq_itself_are_removed() -> None:
     )
     assert usable("postgresql://u:p@a:1,b:2/db") == "postgresql://u:p@a:1,b:2/db"
     assert (
-        usable(f"postgresql://h/db?{'&'.join(f'{name}=1' for name in sorted(NOT_ASKED))}")
+        usable(
+            f"postgresql://h/db?{'&'.join(f'{name}=1' for name in sorted(LIBPQ_ONLY_PARAMETERS))}"
+        )
         == "postgresql://h/db"
     )
     assert (

@@ -117,7 +117,7 @@ async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restor
     last_seq = row.archived_seq
     # An unfinished batch may have written messages beyond the recorded position.
     if meta.last_seq > last_seq:
-        last_seq = await archive.whole_upto(row, meta.last_seq)
+        last_seq = await archive.last_contiguous_seq(row, meta.last_seq)
     # The messages in the record are usable only if no message before them is missing.
     if unsealed and last_seq >= meta.sealed_seq:
         rows = dict(enumerate(unsealed, meta.sealed_seq + 1))

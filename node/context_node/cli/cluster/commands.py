@@ -39,7 +39,7 @@ DRAIN_POLL_EVERY_S = 0.5
 POLL_EVERY_S = 0.5
 """Interval of `status --wait` and `--watch`."""
 
-STUCK_LOOKS = 6
+STUCK_POLLS_MAX = 6
 """Number of consecutive polls without a possible move after which `drain` gives up and reports the
 reason."""
 
@@ -384,12 +384,12 @@ async def until_empty(admin: AdminClient, node: str) -> None:
     number = find_node_number(node, view)
     total = replicas_on(number, view)
     with tqdm(total=total, unit="replica", desc=f"draining {node}", disable=None) as bar:
-        stuck_looks = 0
+        stuck_polls = 0
         while left := replicas_on(number, view):
             bar.update(max(0, total - left - bar.n))
             made = plan(cluster_info(view), MOVES_MAX)
-            stuck_looks = stuck_looks + 1 if not made.steps and made.blocked else 0
-            if stuck_looks > STUCK_LOOKS:
+            stuck_polls = stuck_polls + 1 if not made.steps and made.blocked else 0
+            if stuck_polls > STUCK_POLLS_MAX:
                 raise WorkFailed(
                     " ".join(made.blocked)
                     + " The drain continues when this is solved; `undrain` cancels it."

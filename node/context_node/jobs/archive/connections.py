@@ -23,7 +23,7 @@ from context_node.jobs.archive.errors import ArchiveError
 
 logger = logging.getLogger("contextstore.archive")
 
-NOT_ASKED = frozenset(
+LIBPQ_ONLY_PARAMETERS = frozenset(
     {
         "channel_binding", "client_encoding", "connect_timeout", "fallback_application_name",
         "gssencmode", "keepalives",
@@ -57,7 +57,7 @@ class Connector:
         if not self.has_pooler:
             connection = await asyncpg.connect(dsn, **how)
             try:
-                if await _has_limited(connection, command_timeout):
+                if await _set_session_timeout(connection, command_timeout):
                     return connection
             except BaseException:
                 connection.terminate()
@@ -101,7 +101,7 @@ def usable(given: str) -> str:
     kept = [
         (name, value)
         for name, value in parse_qsl(query, keep_blank_values=True)
-        if name not in NOT_ASKED
+        if name not in LIBPQ_ONLY_PARAMETERS
     ]
     return before + (separator + urlencode(kept) if kept else "")
 
@@ -149,7 +149,7 @@ def read_file(path: Path) -> str:
         raise ArchiveError("login", f"{path} is not UTF-8 text; {HOW}") from None
 
 
-async def _has_limited(connection: Any, statement_timeout_s: float) -> bool:
+async def _set_session_timeout(connection: Any, statement_timeout_s: float) -> bool:
     """Set the session's statement timeout and return True. Behind a connection pooler, change
     nothing and return False.
 

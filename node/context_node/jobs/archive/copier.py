@@ -261,7 +261,7 @@ class Copier:
                 replica, context, position.context_id, batch.sizes[position.context_id]
             )
             if position.context_id in led.again:
-                self._continue_again(replica, led, context, position)
+                self._advance_recopy(replica, led, context, position)
 
     def _note_missing(
         self,
@@ -299,7 +299,7 @@ class Copier:
             led.lost[context_id] = None
             led.missed_ms = self._now_ms()
 
-    def _continue_again(
+    def _advance_recopy(
         self, replica: Replica, led: LedShard, context: Context | None, position: Archived
     ) -> None:
         if context is None or position.seq >= archived_upto(

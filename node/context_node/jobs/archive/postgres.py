@@ -241,7 +241,7 @@ class Postgres:
         contexts: Sequence[ArchivedContext],
     ) -> None:
         """Write a batch in several statements. This slow path accepts rows that already exist."""
-        has_met = False
+        found_existing = False
         async with self._fenced(shard, term) as (connection, raised_by):
             if behind := await connection.fetch(self._sql(sql.BEHIND), *held_columns(contexts)):
                 raise MessagesMissing(dict(behind))
@@ -249,7 +249,9 @@ class Postgres:
             for context in contexts:
                 await self._erase_messages(connection, context)
             for at in range(0, len(messages), ROWS_AT_ONCE):
-                has_met |= await self._put_messages(connection, messages[at : at + ROWS_AT_ONCE])
+                found_existing |= await self._put_messages(
+                    connection, messages[at : at + ROWS_AT_ONCE]
+                )
             if patched := patched_columns(contexts):
                 await connection.execute(self._sql(sql.PUT_PATCHED), *patched)
             await connection.execute(
@@ -257,7 +259,7 @@ class Postgres:
                 *context_columns(contexts, shard),
                 listed_column(contexts),
             )
-        if not has_met:
+        if not found_existing:
             self._likely_new[shard] = term, raised_by
 
     async def _erase_messages(self, connection: Any, context: ArchivedContext) -> None:

@@ -178,7 +178,7 @@ class ArchiveReader:
         `archived_seq`."""
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
-    async def whole_upto(self, row: ArchivedContextRow, last_seq: int) -> int:
+    async def last_contiguous_seq(self, row: ArchivedContextRow, last_seq: int) -> int:
         """Return the seq, at most `last_seq`, up to which the archive has a context's messages
         without a gap. After an unfinished batch it can exceed `archived_seq`."""
         whole = row.archived_seq

@@ -158,7 +158,7 @@ class Creation:
         await self._destination.put(catalog.running_path(self._manifest.id), b"")
         try:
             await self._choose_base(entries)
-            manifest = await self._with_progress()
+            manifest = await self._copy_all()
         except BaseException:
             with suppress(BackupError, TimeoutError):
                 async with asyncio.timeout(_LAST_WRITE_S):
@@ -212,7 +212,7 @@ class Creation:
                     break
         return found
 
-    async def _with_progress(self) -> Manifest:
+    async def _copy_all(self) -> Manifest:
         try:
             async with asyncio.TaskGroup() as tasks:
                 reporting = tasks.create_task(self._report())

@@ -196,7 +196,7 @@ async def merged_batches(
         for reader, first in leading:
             while (batch := reader.item) is not None and batch.ordinal == first.ordinal:
                 batch.header, batch.cursor, header, cursor = header, cursor, None, None
-                batch.chunks = [chunk for chunk in batch.chunks if _is_due(chunk, due)]
+                batch.chunks = [chunk for chunk in batch.chunks if _accept_next_chunk(chunk, due)]
                 yield batch
                 await reader.advance()
 
@@ -313,7 +313,7 @@ def _with_cursors(
         yield batch
 
 
-def _is_due(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
+def _accept_next_chunk(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
     """Return whether `chunk` is the next expected chunk of its file, and if so advance the file's
     counter in `due`."""
     digest, number, _ = chunk

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from context_node.base.config.settings import EmbeddingOptions
 from context_node.cluster.replication.shard_directory import ShardDirectory
-from context_node.jobs.embeddings.indexer import Histories, Indexer, is_of
+from context_node.jobs.embeddings.indexer import Histories, Indexer, belongs_to
 from context_node.jobs.embeddings.model import Floats, Model, closeness, cosines, model_input
 from context_node.jobs.embeddings.store import VectorStore
 from context_node.jobs.summaries.calls import RunError
@@ -101,7 +101,7 @@ class Embeddings:
     async def _embedded_seq(self, context_id: str, meta: ContextMeta) -> int:
         found = await self.indexer.in_thread(partial(self._store.progress, [context_id]))
         progress = found.get(context_id)
-        return progress.seq if progress is not None and is_of(progress, meta) else 0
+        return progress.seq if progress is not None and belongs_to(progress, meta) else 0
 
 
 def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:

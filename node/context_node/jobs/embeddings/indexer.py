@@ -91,7 +91,7 @@ class _Step:
     rows: list[Row] = field(default_factory=list)
 
 
-def is_of(progress: Progress, meta: ContextMeta) -> bool:
+def belongs_to(progress: Progress, meta: ContextMeta) -> bool:
     """Return whether stored vectors belong to this context, rather than to a purged context with
     the same id."""
     return (progress.incarnation, progress.created_at_ms) == (meta.incarnation, meta.created_at_ms)
@@ -287,7 +287,7 @@ class Indexer:
                 del self._scans[shard]
         for context_id, meta in metas.items():
             known = found.get(context_id)
-            if known is None or not is_of(known, meta) or known.seq < meta.sealed_seq:
+            if known is None or not belongs_to(known, meta) or known.seq < meta.sealed_seq:
                 self._queue[context_id] = None
         return True
 
@@ -314,7 +314,7 @@ class Indexer:
         replica = self._replica(progress.shard)
         try:
             context = None if replica is None else replica.context(progress.id)
-            if replica is None or context is None or not is_of(progress, context.meta):
+            if replica is None or context is None or not belongs_to(progress, context.meta):
                 return None
             meta = context.meta
             erased = {each.seq for each in meta.history.erasures}
@@ -355,7 +355,7 @@ class Indexer:
                 (step.before._replace(seq=step.seq), step.rows)
                 for step in steps
                 if (meta := metas.get(step.before.id)) is not None
-                and is_of(step.before, meta)
+                and belongs_to(step.before, meta)
                 and step.before.erasures == len(meta.history.erasures)
             ]
             await self.in_thread(partial(self._store.add, batch))
@@ -408,7 +408,7 @@ class Indexer:
             gone, kept, present = [], [], []
             for context_id, meta in self._metas(context_ids).items():
                 known = found.get(context_id)
-                if known is not None and (meta is None or not is_of(known, meta)):
+                if known is not None and (meta is None or not belongs_to(known, meta)):
                     gone.append(context_id)
                     known = None
                 if meta is None:
