@@ -121,7 +121,7 @@ WEBHOOKS = {
     ),
     "too long": (
         json_responder({"replacement": [{"role": "user", "content": " word" * 400}]}),
-        "The response has 404 tokens, and may have",
+        "The response has 404 tokens, but the limit is",
     ),
 }
 

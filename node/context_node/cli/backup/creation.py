@@ -222,7 +222,9 @@ def _directory_errors() -> Iterator[None]:
             " the data, in the folder that TMPDIR names."
         ) from error
     except msgspec.DecodeError as error:
-        raise BackupRefused("The log is of a newer version; use that one.") from error
+        raise BackupRefused(
+            "A newer release wrote these directories. Run the command with that release."
+        ) from error
 
 
 async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) -> FileSource:

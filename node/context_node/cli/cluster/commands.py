@@ -299,7 +299,7 @@ async def wait_until_healthy(admin: AdminClient, timeout_s: float) -> None:
         if is_done:
             return
         if asyncio.get_running_loop().time() >= until:
-            click.echo(f"This is still so after {timeout_s:g} s.", err=True)
+            click.echo(f"The cluster is still not healthy after {timeout_s:g} s.", err=True)
             sys.exit(WORK_FAILED)
         await asyncio.sleep(POLL_EVERY_S)
 

@@ -363,7 +363,7 @@ class Archiver:
                     known.is_scanned, known.former_backlog = True, None
                 except StorageError as error:
                     logger.info(
-                        "shard %d is archived later: %s",
+                        "archiving of shard %d is postponed: %s",
                         replica.shard,
                         error,
                         extra={"event": "archive_shard_delayed"},

@@ -188,7 +188,7 @@ class Copier:
             ) from error
         except (ApiError, StorageError) as error:
             logger.info(
-                "shard %d is archived later: %s",
+                "archiving of shard %d is postponed: %s",
                 replica.shard,
                 error,
                 extra={"event": "archive_shard_delayed"},

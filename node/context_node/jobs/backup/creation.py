@@ -444,7 +444,7 @@ class ShardCopy:
             self._restarts += 1
             await self._discard(ordinal)
             (response,) = await self._reader.rows([Want(ordinal)])
-        raise BackupFailed("A context keeps losing files; try again.")
+        raise BackupFailed("A context's files kept changing during the backup; try again.")
 
     async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
         """Write a context's remaining pages, and the files added since the cursor `known`. Returns

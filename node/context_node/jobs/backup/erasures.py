@@ -162,7 +162,10 @@ async def _save(
             known = index.positions.get(shard)
             lost = one.number - (known.number if known else 0) - 1
             if lost > 0 and shard != SYSTEM_SHARD and not is_restored:
-                on_notice(f"Shard {shard} has dropped {lost:,} records of erasures, unsaved.")
+                on_notice(
+                    f"Shard {shard} has dropped {lost:,} records of erasures before they were"
+                    " saved."
+                )
             index.positions[shard] = one
             events.append(one.event)
             count += 1

@@ -181,7 +181,7 @@ class Indexer:
         """Run a job on the vector database's thread. Raises `RunError`. If the database is damaged
         or a deletion fails, it is removed and rebuilt."""
         if self._worker.is_closed:
-            raise RunError("store", "The node stops.")
+            raise RunError("store", "The node is stopping.")
         try:
             return cast(T, await self._worker.run(job))
         except (apsw.Error, OSError) as error:
@@ -208,7 +208,7 @@ class Indexer:
             error = RunError("unexpected", f"{type(error).__name__}\n{where}")
         self.health.count(error.cause)
         logger.warning(
-            "embeddings failed, so keywords serve: %s",
+            "embeddings failed, so search uses only keywords: %s",
             error,
             extra={"event": "embedding_failed", "cause": error.cause, "reason": str(error)},
         )

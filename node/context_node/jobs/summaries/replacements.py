@@ -315,7 +315,7 @@ async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
     size = await in_thread_if(needs_thread(parts), lambda: sum(counts))
     most = round(run.max_tokens * TOLERANCE)
     if size > most:
-        raise RunError("too_long", f"The response has {size} tokens, and may have {most}.")
+        raise RunError("too_long", f"The response has {size} tokens, but the limit is {most}.")
 
 
 def _count_message(tokenizer: str, parts: Sequence[Mapping[str, Any]]) -> int:

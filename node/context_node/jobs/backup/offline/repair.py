@@ -193,7 +193,7 @@ class Repair:
             if not _copy_rows(source, target, "audit", "1"):
                 self.losses.append(f"Shard {self._old.shard} has lost records of erasures.")
             if not _copy_rows(source, target, "usage", "1"):
-                self.losses.append(f"Shard {self._old.shard} has lost sums of usage.")
+                self.losses.append(f"Shard {self._old.shard} has lost totals of token usage.")
             _copy_contents(source, target)
             uploads = machine_record(self._old.applied().machine).uploads
             lost_loads = [
