@@ -99,34 +99,37 @@ CommittedEntry = tuple[int, int, int, bytes]
 """(index, term, `EntryKind`, data) of an entry to apply."""
 
 LoggedEntry = tuple[int, int, int, bytes, bytes]
-"""(index, term, `EntryKind`, data, context) of an entry in a log record."""
+"""An entry in a Raft log record: (index, term, `EntryKind`, data, Raft's opaque context bytes)."""
 
 OutgoingMessage = tuple[int, bytes]
-"""(replica id of the target, packed message)."""
+"""A Raft message to send: (the target's replica id, the encoded message)."""
 
 MessageHeader = tuple[int, int, int, int]
-"""(`MessageKind`, replica id of the sender, replica id of the target, term)."""
+"""The header of a Raft message: (`MessageKind`, sender's replica id, target's replica id, term)."""
 
 ReadState = tuple[int, bytes]
-"""(index, context) of a read that may be served once the index is applied."""
+"""A confirmed ReadIndex request: (index, the request's id). The read may be served once that index
+is applied."""
 
 RecordBounds = tuple[int, int, bool]
-"""(first index, last index, has a hard state) of a record. Both indexes are 0 without entries."""
+"""Describes a log record: (first index, last index, whether it has a hard state). Both indexes are
+0 if it has no entries."""
 
 HardStateFields = tuple[int, int, int]
-"""(term, vote, commit), as in `HardState`."""
+"""Raft's persistent state as a plain tuple: (term, vote, commit index)."""
 
 SoftState = tuple[int, int]
-"""(replica id of the leader or 0, `Role` of this replica)."""
+"""Raft's volatile state: (the leader's replica id or 0, this replica's `Role`)."""
 
 IncomingSnapshot = tuple[int, int, bytes, bytes]
-"""(index, term, packed `ConfState`, data of `Group.set_snapshot`)."""
+"""A snapshot from the leader: (index, term, encoded `ConfState`, the data given to
+`set_snapshot`)."""
 
 SnapshotTarget = tuple[int, int]
-"""(replica id of the target, index of the snapshot)."""
+"""A follower that needs a snapshot: (its replica id, the snapshot's index)."""
 
 MemberChange = tuple[int, int]
-"""(`ChangeKind`, replica id)."""
+"""One change to a Raft group's membership: (`ChangeKind`, replica id)."""
 
 
 class Role(IntEnum):
@@ -156,7 +159,7 @@ class ChangeKind(IntEnum):
 
 
 class MessageKind(IntEnum):
-    """The first field of `peek_message`, for lanes and tests. Kinds that never leave a replica are
+    """The type of a Raft message between replicas. Types that are internal to a replica are
     omitted."""
 
     APPEND = 3
@@ -197,12 +200,12 @@ class HardState(NamedTuple):
 
 
 class LogRecord(NamedTuple):
-    """The content of a `Ready.log_record`."""
+    """One atomic write to the Raft log: new entries, a new hard state, or both."""
 
     hard_state: HardState | None
-    """None if the record has none."""
+    """The term, vote and commit index, or None if the record does not update them."""
     first_index: int
-    """0 without entries."""
+    """The index of the first entry, or 0 if there are no entries."""
     entries: list[LoggedEntry]
 
 
@@ -234,7 +237,8 @@ class ConfState:
 
     @property
     def joint(self) -> bool:
-        """Whether changes need two majorities."""
+        """Whether the group is in joint consensus, and needs a majority of both the old and the new
+        voters."""
         return bool(self.voters_outgoing)
 
     @property

@@ -42,8 +42,8 @@ class ProposalDropped(_ReplicaError):
 
 
 class BadMessage(_ReplicaError):
-    """No correct peer sends these bytes to this replica. Nothing changed.
-    `detail`: the defect of the message."""
+    """A Raft message is malformed, or could not have come from a correct peer. It was ignored, and
+    `detail` says what is wrong with it."""
 
 
 class ConfChangeRefused(_ReplicaError):

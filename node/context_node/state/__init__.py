@@ -18,7 +18,15 @@ Each layer imports only from itself and from those below it:
 - window, messages: operations on windows and on messages that the library does not need.
 - api: `requests`, `results`, `views` and `errors`, the interface for callers.
 
-The library `context_windows` decides what a window has.
+The library `context_windows` decides what a window contains. These words recur in names:
+
+- rewrite: any change to a window other than growing at its end, such as a compaction.
+- extents: the stored form of a window, which refers to messages by ranges of seq.
+- preamble: the instructions and tools.
+- unit: messages that must stay together, such as a tool call and its result.
+- open, sealed: whether a message can still be updated, or is final.
+- ordinal: a context's number within its shard.
+- incarnation: a number that tells apart successive contexts with the same id.
 
 The package does no I/O and uses no clock, asyncio or Raft. Types with one instance per message are
 frozen and refer only to older values, so they cannot form a cycle; `gc=False` exempts them from the

@@ -40,8 +40,9 @@ def record_encoder(kind: Any) -> Callable[[Any], bytes]:
 
 
 def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
-    """Return whether a type contains a record that has gained fields. `added` gets each record on
-    the way there, with the defaults of its own new fields."""
+    """Return whether a type contains a record that has gained fields since its first release. Each
+    such record, and each record that contains one, is put into `added` with the defaults of its new
+    fields."""
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind
         found = (
@@ -66,6 +67,7 @@ def _without_unused_fields(value: Any, added: dict[type, list[Any]]) -> Any:
         is_struct = isinstance(value, msgspec.Struct)
         tag = value.__struct_config__.tag if is_struct else None
         fields = list(msgspec.structs.astuple(value) if is_struct else value)
+        # Fields are identified by position, so only trailing ones can be left out.
         for default in reversed(added[kind]):
             if fields[-1] != default:
                 break

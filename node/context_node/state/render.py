@@ -22,14 +22,14 @@ from context_windows.window.window import Window
 def render_window(
     metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble = NO_PREAMBLE
 ) -> bytes:
-    """The window's JSON object: `messages`, the settings in `preamble`, and the metadata."""
+    """Render a window as a JSON object with its messages, instructions, tools and metadata."""
     messages = [msgspec.Raw(item.body) for item in items]
     settings = {name: msgspec.Raw(json) for name, json in preamble_settings(preamble).items()}
     return encode_json({"messages": messages, **settings, **msgspec.to_builtins(metadata)})
 
 
 def preamble_settings(preamble: Preamble) -> dict[str, bytes]:
-    """The JSON of a window's `instructions` and `tools`, of each only if it is set."""
+    """Return the JSON of the `instructions` and `tools` by name, omitting any that is not set."""
     settings = {"instructions": preamble.instructions, "tools": preamble.tools}
     return {name: json for name, json in settings.items() if json}
 
@@ -47,13 +47,14 @@ def window_metadata(
     preamble: Preamble = NO_PREAMBLE,
     has_segments: bool = True,
 ) -> WindowMetadata:
-    """What a window says besides its messages. Providers count `extra_tokens` more than its
-    messages, with the `preamble`. The budget of `plan` leaves room for them."""
+    """Build the metadata of a window response. `extra_tokens` is what a request needs besides its
+    messages, including instructions and tools, and is already subtracted from `plan.budget`."""
     used_tokens = max(0, window.tokens + extra_tokens)
     reason = over_budget_reason(window, plan)
     if preamble.sizes.tokens >= plan.budget + extra_tokens:
         reason = "instructions_and_tools"
     digest = window.prefix_hash().hex()
+    # A provider's cached prefix includes the instructions and tools, so the hash must too.
     if preamble:
         digest = sha256(preamble.digest() + digest.encode()).hexdigest()
     return WindowMetadata(
@@ -101,8 +102,8 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
 def _fill(
     result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
-    """Append the summaries and gaps for the seqs from `first` to `last`, where no message is live.
-    Returns the covers that later seqs may need."""
+    """Append summary and gap segments for the seqs [first, last], none of which is in the window.
+    Return the summarized ranges that extend past `last`."""
     reached = first - 1
     used = 0
     for start, end in covers:

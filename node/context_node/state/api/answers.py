@@ -1,8 +1,9 @@
-"""The terms of an answer in progress: its draft, its writer's lease, its live text and its ending.
+"""Types for an answer that is being streamed: its draft, its writer's lease and its unsaved text.
 
-A *draft* is an open message whose metadata has `"unfinished": true`. Its last revision has an
-`ending` there instead. Both are ordinary metadata, so every format, the archive and a backup carry
-them. Leases and live text exist only in memory, and never reach the state machine.
+A *draft* is a message that can still be updated and has `"unfinished": true` in its metadata. Its
+last revision has an `ending` there instead. Both are ordinary metadata, so every format, the
+archive and backups carry them. Leases and unsaved text exist only in memory, and never reach the
+state machine.
 """
 
 from collections.abc import Mapping
@@ -15,28 +16,31 @@ from context_node.state.api.fields import Count, Seq
 UNFINISHED: Final = "unfinished"
 ENDING: Final = "ending"
 LEASE: Final = "lease"
-"""The field of a draft's metadata that has the id of its writer's lease."""
+"""The metadata field in which an unfinished answer names its writer's lease."""
 
 Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 Interruption = Literal["stopped", "failed", "abandoned"]
 """The endings of an answer that the model did not finish."""
 
 LEASE_LEVEL: Final = 3
-"""The feature level from which all nodes know the calls for leases and live text."""
+"""The cluster feature level from which all nodes support writer leases and streaming of unsaved
+text."""
 
 LEASE_S: Final = 12
 """Time without a renewal or a save after which a lease expires."""
 
 RENEW_S: Final = LEASE_S // 2
-"""Interval at which a writer renews its lease, and so the longest time that a renewal waits."""
+"""How often the writer of an answer renews its lease. This is also the longest that a renewal
+request waits."""
 
 PIECE_CHARS_MAX: Final = 8192
-"""Maximum length of a draft's live text. More text is shown when it is saved."""
+"""The maximum length of an answer's unsaved text that is streamed. Any more appears with the next
+save."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Live text of the draft `seq`: all that was written since its last save. A piece replaces the
-    one before it, so a lost piece leaves no hole."""
+    """The text that the unfinished answer `seq` has gained since its last save. Each piece replaces
+    the previous one, so a lost piece leaves no gap."""
 
     seq: Seq
     offset: Count
@@ -47,14 +51,15 @@ class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
 
 class Renewal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What the holder of a lease knows. The response waits for at most `wait_s` seconds, until the
-    lease is no longer held, or `followed` or `draft_seq` differs."""
+    """Renews the lease on an answer, with the state that its writer last saw. The response waits up
+    to `wait_s` seconds for the lease to end, or for `followed` or `draft_seq` to change."""
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=RENEW_S)] = 0
     followed: bool = False
     draft_seq: Count = 0
     seq: Count = 0
-    """The newest message of the turn, which a new leader does not know."""
+    """The newest message of the current turn. The writer sends it because a new leader does not
+    know it."""
 
 
 LeaseStatus = Literal["held", "stopped", "lost"]
@@ -67,16 +72,18 @@ class LeaseView(msgspec.Struct, frozen=True, gc=False):
     """`stopped`: a user wants the answer to end. `lost`: the lease has expired or was released, or
     another worker has it."""
     followed: bool = False
-    """Whether a stream follows its draft, so that live text is worth sending."""
+    """Whether anyone is streaming the answer, so that unsaved text is worth sending."""
     draft_seq: Count = 0
-    """Its draft; 0 if it has none, or if the draft was sealed or erased."""
+    """The seq of the unfinished answer, or 0 if there is none or it has been finalized or
+    erased."""
 
 
 def with_piece(message: dict[str, Any], piece: Piece) -> dict[str, Any] | None:
-    """Return a copy of a stored message with the live text, or None if the piece adds nothing.
+    """Return a copy of a stored message extended by streamed text, or None if the piece adds
+    nothing.
 
-    Pieces and saves travel apart. So the message may already have some or all of the piece's text,
-    or still lack the text before it.
+    Streamed text and saves can arrive in any order, so the message may already have some of the
+    piece's text, or still lack the text before it.
     """
     parts = message["parts"]
     text = parts[piece.part].get("text") if piece.part < len(parts) else None

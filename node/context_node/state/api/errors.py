@@ -60,7 +60,8 @@ class VersionConflict(ApiError):
 
 
 class SettingsNeeded(ApiError):
-    """The call names its settings by a hash, and the context has others. Nothing was done."""
+    """The request sent only a hash of its settings, which does not match the context's. Nothing was
+    done; retry with the full settings."""
 
     code = "settings_needed"
 
@@ -109,8 +110,8 @@ class Overloaded(ApiError):
 
 
 class RateLimited(ApiError):
-    """The API key has exceeded its rate, or it or a ticket has too many streams; nothing was done.
-    `details["retry_after_s"]` is the delay before a retry."""
+    """The API key has exceeded its rate limit, or the key or ticket has too many open streams.
+    Nothing was done. `details["retry_after_s"]` is the delay before a retry."""
 
     code = "rate_limited"
 
@@ -150,9 +151,9 @@ BY_CODE: Mapping[str, type[ApiError]] = {
 
 
 class Stale(Unavailable):
-    """The command was prepared for an earlier state of its context, and has changed nothing. The
-    leader prepares it again; where it does not, a client sees `Unavailable`. `details["calls"]` may
-    name tool calls that the command must bring back to the window."""
+    """The context changed after the leader prepared the command, so nothing was done. The leader
+    normally prepares it again; otherwise the client sees `Unavailable`. `details["calls"]` may list
+    tool calls that the command must bring back into the window."""
 
 
 _STALE = "stale"
@@ -168,8 +169,8 @@ def to_result(error: ApiError) -> ErrorResult:
 
 
 def drop_tracebacks(error: BaseException | None) -> None:
-    """Call this when an error has become a response. Its frames hold the request's body, often in
-    a cycle with the error, and the garbage collector runs seldom."""
+    """Clear the tracebacks of a handled error to free memory. Their frames hold the request body,
+    often in a reference cycle, and the garbage collector rarely runs."""
     while error is not None:
         error.__traceback__, error = None, error.__context__
 

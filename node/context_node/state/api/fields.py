@@ -103,4 +103,5 @@ Retention = Annotated[
         extra_json_schema={"pattern": RETENTION_PATTERN},
     ),
 ]
-"""Checked by the handlers, so that the error has an example."""
+"""How long an idle context is kept. The HTTP handlers validate it, so that their error can give an
+example."""

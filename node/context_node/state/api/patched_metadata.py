@@ -1,7 +1,7 @@
-"""Patched metadata: the members of a message's metadata that were changed after its append.
+"""Changes to a message's metadata that were made after it was appended.
 
-Messages never change. So a patch is a row of its own, which reads of the
-history lay over the message. Windows never see it.
+Stored messages are immutable, so the changes have a separate row, which is merged into the message
+when the history is read. Windows never include them.
 """
 
 from collections.abc import Mapping
@@ -10,10 +10,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 PATCHED_BYTES_MAX: Final = 4 << 20
-"""Maximum size of the rows of one context. A fork, a backup and the archive copy them at once."""
+"""The maximum total size of a context's changes to message metadata. Forks, backups and the archive
+copy them all at once."""
 
 ROW_BYTES: Final = 64
-"""What a row counts besides its members."""
+"""The fixed overhead counted for each message with patched metadata."""
 
 NO_MEMBERS: Final = b"{}"
 
@@ -25,26 +26,30 @@ class PatchedRow(NamedTuple):
     revision: int
     """The revision of the context that last changed the row."""
     members: bytes
-    """A JSON object with the whole new value of each top-level member; null if it is removed."""
+    """A JSON object with the complete new value of each changed top-level field, or null for a
+    removed field."""
 
 
 def row_bytes(members: bytes) -> int:
-    """What a row with these members counts against `PATCHED_BYTES_MAX`."""
+    """Return how much one message's patched metadata counts towards its context's limit."""
     return ROW_BYTES + len(members)
 
 
 def overlaid(appended: Mapping[str, Any], members: bytes) -> dict[str, Any]:
-    """The metadata of a message as reads show it."""
+    """Return a message's current metadata: the `appended` original with the patched fields
+    applied."""
     patched: dict[str, Any] = msgspec.json.decode(members)
     both = {**appended, **patched}
     return {name: both[name] for name in both if name not in patched or both[name] is not None}
 
 
 def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, Any]) -> bytes:
-    """The members of a row after one more merge patch."""
+    """Apply a JSON merge patch to a message's metadata, and return all fields patched so far as
+    JSON."""
     present, patched = overlaid(appended, members), msgspec.json.decode(members)
     for name, value in patch.items():
         patched[name] = merged(present.get(name), value)
+        # A null is stored only to mask a field of the original message.
         if value is None and name not in appended:
             del patched[name]
     return msgspec.json.encode(patched)

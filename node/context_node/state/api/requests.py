@@ -19,11 +19,12 @@ TOKEN_BUDGET_MAX = 10_000_000
 MessageName = int | str
 """The seq or the id of a message."""
 Shown = Literal["active", "visible", "all"] | int
-"""The messages that a read shows: the active branch, those of it that are not hidden, all, or the
-newest branch through a seq."""
+"""Which messages a read returns: the active branch, its messages that are not hidden, all branches,
+or the newest branch that contains a given seq."""
 
 FOLLOW_POLICY = 0
-"""As a `token_budget`: drop the context's own budget and ratios, so that its policy's apply."""
+"""A special `token_budget` that removes a context's own budget and ratios, so that its policy's
+apply."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
@@ -40,25 +41,28 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """Create the context with default settings if it does not exist."""
     key: str | None = None
     model: str | None = None
-    """The model of a context that is created."""
+    """The model for the context, if this append creates it."""
     model_family: str | None = None
     parent: MessageName | None = None
-    """The message that the first one follows, 0 for none. By default it is the head."""
+    """The parent of the first new message, or 0 for none. The default is the end of the active
+    branch."""
     replaces: MessageName | None = None
-    """In place of `parent`: the message whose sibling the first one becomes."""
+    """The message to edit or regenerate, as an alternative to `parent`. The first new message
+    becomes its sibling."""
     recall: bool | None = None
-    """Whether its question gets recalled messages; None leaves that to the policy."""
+    """Whether to recall earlier messages for the new user message. None lets the policy decide."""
     settings: "CallSettings | None" = None
-    """None takes those that are in force."""
+    """The settings sent with this request. None keeps the settings in force."""
     payer: Payer | None = None
-    """For the usage of its messages."""
+    """The tenant and API key to which the messages' token usage is attributed."""
     lease: str | None = None
-    """The lease of its writer. If that was revoked, the append is refused."""
+    """The id of the writer's lease on the answer. The append is refused if the lease was
+    revoked."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
-    """Make a branch the active one: that which ends at `message` (`head`), at its parent
-    (`before`), or at the newest message under it (`through`). The conditions are as in `Append`."""
+    """Switch the active branch. It will end at `message` (`head`), at that message's parent
+    (`before`), or at its newest descendant (`through`)."""
 
     relation: Literal["head", "before", "through"]
     message: MessageName
@@ -71,7 +75,7 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """Read a window."""
 
     format: str = "parts"
-    """One of `formats.FORMATS`."""
+    """The message format of the response, such as `openai`; see `formats.FORMATS`."""
     model: str | None = None
     """The model that gets the window; None for the context's own."""
     model_family: str | None = None
@@ -80,32 +84,34 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """Fit the window to this budget, for this read only."""
     explain: bool = False
     base: str | None = None
-    """The name of the window that the client has. With it the result is a patch."""
+    """Identifies the window that the client already has, so that only the changes are sent."""
     etag: str | None = None
     """The client's If-None-Match header."""
     if_version: int | None = None
     at_version: int | None = None
-    """None for the present window."""
+    """The version of the window to read, or None for the current one."""
     local: int | None = None
-    """See `find_context`."""
+    """If set, the node reads its own replica instead of asking the leader, provided that the
+    context has at least this version there. 0 accepts any version."""
     nearest: Literal["earlier", "later"] | None = None
-    """On which side to take the nearest version if `at_version` is gone."""
+    """Whether to fall back to an earlier or a later version if `at_version` is no longer
+    available."""
     has_references: bool = False
-    """Whether references stand in place of files."""
+    """Whether files are returned as URL paths instead of inline content."""
     has_segments: bool = True
     has_cache_marks: bool = True
 
 
 class NewText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Text for the end of a string. `path` has the names and indexes that lead to the string in the
-    message as you appended it, such as `["content", 0, "text"]`."""
+    """Text to append to a string in a message. `path` leads to that string in the message as you
+    appended it, such as `["content", 0, "text"]`."""
 
     path: Annotated[list[str | Count], msgspec.Meta(min_length=1, max_length=64)]
     text: str
 
 
 class Delta(msgspec.Struct, frozen=True, gc=False):
-    """The next revision of the open message, as the text that it has more than the present one."""
+    """An update of a streaming message that contains only the text added since its last save."""
 
     message_id: str
     base_version: int
@@ -113,7 +119,7 @@ class Delta(msgspec.Struct, frozen=True, gc=False):
     changes: Sequence[NewText]
     open: bool = True
     window_version: int | None = None
-    """Both as in `NewMessage`."""
+    """The version of the window that the model read to write this message."""
     message_bytes_max: int = 1 << 20
     metadata_bytes_max: int = 16 << 10
 
@@ -154,18 +160,18 @@ class PutContext(msgspec.Struct, frozen=True):
     default_metadata: Mapping[str, Any] | None = None
     """Fields that the metadata gets if it lacks them."""
     retention: str | None = None
-    """An empty one removes it."""
+    """How long the context is kept without a write. An empty string removes the setting."""
 
 
 class CallSettings(msgspec.Struct, frozen=True):
-    """The settings that an append or a read carries. They override the context's own until a call
-    carries others. Only the call that creates the context gives it its own. `retention` and
-    `default_metadata` stay, as in a PUT."""
+    """Settings sent with an append or a read. They override the context's own settings until
+    another request sends different ones, and become its own only if this request creates it.
+    `retention` and `default_metadata` are always permanent."""
 
     given: PutContext | None = None
-    """None if the call only names them by `hash`."""
+    """The settings, or None if the request sent only their `hash`."""
     hash: str = ""
-    """The client's name for them; empty for none."""
+    """The client's hash of the settings, or empty if it sent none."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):
@@ -176,11 +182,11 @@ class PatchMetadata(msgspec.Struct, frozen=True):
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """What a provider counted for a window, [0, 10_000_000]."""
+    """Reports how many input tokens a provider counted for a window, in [0, 10_000_000]."""
 
     input_tokens: int
     used_tokens: int | None = None
-    """`used_tokens` of that window; None for the present one."""
+    """Our own token count for the reported window, or None to use the current window's."""
     key: str | None = None
     is_sum: bool = False
     """Whether the provider says that it counted several passes of the model."""
@@ -200,22 +206,23 @@ class Compact(msgspec.Struct, frozen=True):
     if_version: int | None = None
     rebuild: bool = False
     replace_system: bool = False
-    """Without `covers`: whether system messages of the replacement take the place of those at the
-    beginning. Otherwise they become user messages."""
+    """Whether system messages in the replacement become the new system prompt, instead of user
+    messages. It applies only without `covers`."""
     key: str | None = None
     if_incarnation: int | None = None
-    """If given, a later context with the same id refuses the replacement."""
+    """If set, the request fails if the context has been purged and created again since this value
+    was read."""
 
 
 FORKED_FROM, FORKED_AT_SEQ = "forked_from", "forked_at_seq"
-"""Fields of a fork's metadata: the id of its source, and the last message that it has from there.
-Clients can change them like any other field, so they prove nothing."""
+"""The metadata fields that name a fork's source context and the last message copied from it.
+Clients can change them, so they cannot be trusted."""
 
 
 class Fork(msgspec.Struct, frozen=True):
-    """Create a context with the branch of another one that ends at message `seq`; None is the
-    newest that is complete. `metadata` replaces that of the source. The fork also gets the fields
-    `FORKED_FROM` and `FORKED_AT_SEQ`."""
+    """Copy a context's branch up to message `seq` into a new context. None means the newest
+    complete message. `metadata` replaces the source's, and `FORKED_FROM` and `FORKED_AT_SEQ` are
+    added to it."""
 
     seq: int | None = None
     metadata: Mapping[str, Any] | None = None
@@ -228,7 +235,7 @@ class PreviewPolicy(msgspec.Struct, frozen=True):
     settings: PutContext
     messages: Sequence[NewMessage] = ()
     has_window: bool = False
-    """Whether the response has the last windows."""
+    """Whether the response includes the final window under the old and the new settings."""
     format: str | None = None
 
 
@@ -268,4 +275,4 @@ class PutPolicy(msgspec.Struct, frozen=True):
     retention: str = ""
     recall: Recall | None = None
     checks_key: bool = True
-    """Whether the node must be able to read the key that `config` names."""
+    """Whether to check that the node can read the API key that `config` refers to."""

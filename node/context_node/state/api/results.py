@@ -22,7 +22,7 @@ class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     forced: bool = False
     budget: tuple[int, str] | None = None
     recall: RecallResult | None = None
-    """If recall was on for its question."""
+    """What was recalled for the new user message, or None if recall was off."""
 
 
 class Rewritten(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -53,13 +53,13 @@ class ErrorResult(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class NodeNumber(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Result of registering a store: its node number."""
+    """The result of registering a node: its number in the cluster."""
 
     number: int
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Result of the beginning of a run of the external compactor: its number, and the version of
+    """The result of starting a run of a summarizer or webhook: the run's number, and the version of
     the window that it reads."""
 
     number: int

@@ -8,18 +8,18 @@ import msgspec
 from context_node.state.api.fields import Count, Seq, Timestamp
 
 Coverage = Literal["off", "complete", "partial", "unavailable"]
-"""How vectors took part in a search: the node has no model; all sealed messages were compared; some
-were not; or the model failed or was late, so that only keywords counted."""
+"""How far a search used embeddings: `off` without an embedding model, `complete` for all finished
+messages, `partial` for some, and `unavailable` if the model failed or timed out."""
 
 
 def least_coverage(parts: Iterable[Coverage]) -> Coverage:
-    """That of a search with these parts."""
+    """Combine the embedding coverage of several partial searches, by taking the worst."""
     return max(parts, key=get_args(Coverage).index, default="off")
 
 
 class SearchContexts(msgspec.Struct, frozen=True):
-    """A search in the active branches of the active contexts that a list with this `prefix` and
-    `metadata` has. `limit` and `per_context` are in [1, 100]."""
+    """Search the contexts that match `prefix` and `metadata`. Deleted contexts and inactive
+    branches are skipped. `limit` and `per_context` are in [1, 100]."""
 
     text: str
     prefix: str = ""
@@ -34,12 +34,13 @@ class Hit(msgspec.Struct, frozen=True):
 
     context_id: str
     seq: Count
-    """0 if the context's title matches. The role is then `title`."""
+    """The seq of the matching message. It is 0, with the role `title`, if the context's title
+    matches."""
     score: float
-    """Higher is better. Only for this one response."""
+    """The relevance, where higher is better. Scores are comparable only within one response."""
     role: str | None
     snippet: str | None
-    """Plain text; escape it for HTML."""
+    """An excerpt around the match, as plain text. Escape it for HTML."""
     highlights: list[tuple[Count, Count]]
     """The matches in `snippet`, as [start, end) in Unicode code points."""
     inserted_at: Timestamp | None
@@ -57,24 +58,25 @@ class Hits(msgspec.Struct, frozen=True):
     results: list[Hit]
     complete: bool
     embeddings: Coverage
-    """Whether meanings were compared too. `partial`: not those of all messages. `unavailable`: the
-    model failed or was late."""
+    """Whether the search also used embeddings. `partial`: only for some messages. `unavailable`:
+    the embedding model failed or timed out."""
 
 
 PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A message of a context. An entry of a profile may come from any message up to it."""
+    """Identifies a message in a context. A fact in a profile may come from this message or any
+    earlier one."""
 
     context_id: str
     seq: Seq
 
 
 class ProfileEntry(msgspec.Struct, frozen=True):
-    """A fact about a user. `sources` has each context in which this entry, or one that it has
-    replaced, was written, with the last message at that time. If such a context is purged, or loses
-    a message up to that one, the entry is erased."""
+    """A fact about a user. `sources` lists the contexts in which this fact or an earlier version
+    was written, each with its newest message at that time. The fact is erased if one of these
+    contexts is purged, or a message up to that one is erased."""
 
     id: Seq
     text: str
@@ -88,7 +90,7 @@ class Profile(msgspec.Struct, frozen=True):
     context_id: str
     entries: list[ProfileEntry]
     chars_max: Count
-    """The texts of all entries may have so many characters."""
+    """The maximum total length of all entries, in characters."""
 
 
 When = Literal["asked", "auto", "always"]
@@ -102,12 +104,13 @@ Skipped = Literal[
     "search_off",
     "search_failed",
 ]
-"""Why a question has no block. `not_needed`: the window has all messages, or with `auto` a match
-that is good enough. `no_match`: no message outside the window matches. `no_room`: the messages that
-must stay leave none. With the others the search gave no result."""
+"""Why nothing was recalled. `not_needed`: the window has all messages or, with `auto`, a good
+enough match. `no_match`: nothing outside the window matches. `no_room`: the messages that must stay
+fill the budget. The other values mean that the search failed or is off."""
 
 TOKENS_MAX = 32_000
-"""Maximum of `Recall.tokens`. The record of a context has the blocks of its window."""
+"""The maximum tokens that one recall may add to a window. The quotes are stored in the context's
+record."""
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -135,16 +138,16 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
     tokens: Count
     skipped: Skipped | msgspec.UnsetType = msgspec.UNSET
     embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
-    """As in a search, on a node with a model."""
+    """Whether the search also used embeddings. Present only if the node has an embedding model."""
     other_contexts: tuple[str, ...] = ()
-    """The ids of the other contexts from which the question got quotes."""
+    """The ids of the other contexts from which messages were quoted."""
     partial: bool = False
     """Whether some of the scope was not searched, because a shard was slow or unavailable, or
     because the user's other contexts kept changing."""
     profile: Literal["added", "no_room"] | msgspec.UnsetType = msgspec.UNSET
-    """Whether the window has got the user's profile with this question. It gets all or nothing."""
+    """Whether the user's profile was added to the window. It is added whole or not at all."""
 
 
 def skipped(reason: Skipped) -> RecallResult:
-    """The result for a question without a block."""
+    """Return a result that says why nothing was recalled."""
     return RecallResult((), 0, reason)

@@ -7,26 +7,27 @@ import msgspec
 from context_windows.formats.reading.usage import TokenUsage
 
 MODELS_MAX: Final = 32
-"""Number of models that a context sums apart. Further ones are summed as `OTHER_MODELS`."""
+"""The number of models for which a context keeps separate usage totals. Further models share
+`OTHER_MODELS`."""
 
 OTHER_MODELS: Final = "other"
 
 
 Sums = tuple[TokenUsage, ...]
-"""One for each model, in the order of their first use."""
+"""The total token usage of each model, in order of first use."""
 
 
 class Payer(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """For whom a model was called."""
+    """The tenant and API key to which a model call is attributed."""
 
     prefix: str = ""
-    """That of the tenant."""
+    """The tenant's prefix of context ids."""
     key_id: str = ""
-    """Empty for a call that the store has made itself."""
+    """The id of the API key, or empty if the store called the model itself."""
 
 
 def add_usage(sums: Sums, usage: TokenUsage, sign: int = 1) -> Sums:
-    """The sums with one more message. A `sign` of -1 takes back the one that was added last."""
+    """Add a message's token usage to the totals by model, or subtract it again if `sign` is -1."""
     by_model = {each.model: each for each in sums}
     is_apart = usage.model in by_model or (sign > 0 and len(sums) < MODELS_MAX)
     model = usage.model if is_apart else OTHER_MODELS

@@ -30,7 +30,7 @@ from context_windows.preparation.fields import JsonObject
 
 
 def shown_setting(json: bytes) -> Any:
-    """Stored instructions or tools as a member of a view."""
+    """Decode stored instructions or tools for a response. Return `UNSET` if there are none."""
     return msgspec.json.decode(json) if json else UNSET
 
 
@@ -96,12 +96,12 @@ class ContextView(msgspec.Struct, frozen=True):
     updated_at: Timestamp
     tombstoned_at: Timestamp | None
     usage: dict[str, UsageSum]
-    """By model, the sum of the `usage` of its messages on all branches."""
+    """The total token usage of the messages on all branches, by model."""
     last_message_at: Timestamp | None
     preview: str | None
     own_settings: JsonObject
-    """What applies where a call gives no setting. A budget or a tokenizer that follows the model is
-    absent."""
+    """The context's own settings, which apply unless a request overrides them. A budget or
+    tokenizer that comes from the model is omitted."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET
@@ -114,10 +114,10 @@ class ContextView(msgspec.Struct, frozen=True):
     retention: Retention | UnsetType = UNSET
     expires_at: Timestamp | UnsetType = UNSET
     cleared_seq: Count | UnsetType = UNSET
-    """The last message that is cleared."""
+    """The seq up to which clearing the context has hidden messages from the model."""
     withheld_seq: Count | UnsetType = UNSET
-    """The user's other contexts get none of its messages up to here, because a fact of the profile
-    was forgotten or replaced."""
+    """The user's other contexts cannot recall the messages up to this seq, because a fact in the
+    profile was forgotten or replaced."""
 
 
 class StoredContext(NamedTuple):
@@ -154,7 +154,8 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     retention: Retention | UnsetType = UNSET
     recall: Recall | UnsetType = UNSET
     retention_begins_at: Timestamp | UnsetType = UNSET
-    """Until then, `retention` purges no context that existed before it was set."""
+    """The end of the grace period in which `retention` does not purge contexts that existed before
+    it was set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +172,8 @@ class Page:
     next: int | None
     """The newest seq of the page, if there are newer messages."""
     siblings: dict[int, list[int]]
-    """See `Tree.siblings`."""
+    """For each message on the page that has alternatives, the seqs of all messages with the same
+    parent."""
 
 
 class Segment(msgspec.Struct, frozen=True):
@@ -215,10 +217,11 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     prefix_hash: str
     stable_through_seq: Count
     rewritten_version: Annotated[int, Meta(ge=0)]
-    """`version` after the last rewrite; 0 if there was none."""
+    """The version at which the window last changed other than by growing at its end, or 0 if it
+    never has."""
     rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
-    """Where rewrites have changed the window: [first seq, last seq, version]. The model wrote these
-    messages for another beginning."""
+    """The ranges of messages whose preceding content has changed since the model wrote them, as
+    [first seq, last seq, version]."""
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -235,11 +238,11 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     instructions_tokens: Count | UnsetType = UNSET
     tools_tokens: Count | UnsetType = UNSET
     base: str | UnsetType = UNSET
-    """Only in a patch: the name of the patched window."""
+    """Only in a patch: identifies the resulting window. Send it as `base` with your next read."""
     keep: dict[str, int | bool] | UnsetType = UNSET
-    """Only in a patch: the members to take from the window that you have. With a number, that many
-    first elements come before those in the patch. With `true`, the whole member is unchanged and
-    not sent."""
+    """Only in a patch: the fields to reuse from the window that you have. A number means that you
+    keep that many leading elements and append those in the patch. `true` means that the field is
+    unchanged and was not sent."""
 
 
 class WindowJson(msgspec.Struct, frozen=True, array_like=True):
@@ -250,7 +253,7 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     etag: str
     version: int
     file_keys: frozenset[str] = frozenset()
-    """The keys of the stubs in `pieces`; see `file_stubs`."""
+    """The keys that identify the file placeholders in `pieces`; see `file_stubs`."""
 
     @property
     def body(self) -> bytes | None:
@@ -259,18 +262,19 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TrialResult(msgspec.Struct, frozen=True):
-    """What settings do to a conversation: the size of its last window, and the messages that this
-    window does not have."""
+    """The result of replaying a conversation under some settings: the size of its final window, and
+    the messages that are left out (`leaves`)."""
 
     used_tokens: Count
     over_budget: bool
     leaves: Ranges
     summarized: list[tuple[int, int]]
-    """Those of `leaves` that a summary or another replacement stands for."""
+    """The messages that have left the window but are covered by a summary or another
+    replacement."""
     rewrites: Annotated[int, Meta(ge=0)]
-    """How often the window changed before its end."""
+    """How often the window changed other than by growing at its end."""
     stable_share: Annotated[float, Meta(ge=0, le=1)]
-    """The share of the tokens sent to the model that a prompt cache has from the call before."""
+    """The share of all input tokens that a prompt cache could serve from the previous call."""
     window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
 
 
@@ -295,12 +299,13 @@ class Frame:
 
 
 class Totals(msgspec.Struct, frozen=True, gc=False):
-    """How much some contexts hold. Deleted contexts count until they are purged."""
+    """The number and total size of a set of contexts. Deleted contexts count until they are
+    purged."""
 
     contexts: int = 0
     messages: int = 0
     bytes: int = 0
-    """The sum of `context_size_bytes`."""
+    """The uncompressed size of one copy of the contexts, as counted for storage limits."""
 
     def __add__(self, other: "Totals") -> "Totals":
         return Totals(

@@ -81,7 +81,8 @@ from context_windows.window.units import link
 from context_windows.window.window import Window
 
 QUESTIONS_MAX = 8
-"""Number of the newest questions whose versions a context remembers, revision 1."""
+"""The number of recent user messages whose versions a context remembers, to place answers that
+arrive out of order. Part of revision 1 of the state machine."""
 
 PREVIEW_CHARS_MAX = 100
 _PREVIEW_READ_CHARS_MAX = 4_096
@@ -90,7 +91,8 @@ _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
-    """An append that sends an open message again, to revise it or to add messages after it."""
+    """Describes an append that resends an unfinished message, to update it or to add messages after
+    it."""
 
     rows: list[IdRow]
     """The id rows of the append's first messages, which are already in the history."""
@@ -108,15 +110,14 @@ class Thinking(NamedTuple):
     window_version: int
     """The version of the newest window that the model read."""
     overtaken_call: str | None = ""
-    """The call id of the last overtaken part; "" if no part is overtaken. None if no call id marks
-    where the overtaken parts end: then all parts of the next revision count as overtaken."""
+    """The tool call id of the last part that the model wrote for an outdated window, or "" if there
+    is no such part. None if that part has no call id, in which case all parts count as outdated."""
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """The number of overtaken parts at the beginning of a new revision.
+        """Return how many leading parts of an updated message were written for an outdated window.
 
-        Revisions may differ in their reasoning: an app may leave out what it did not get back,
-        while its page still has it. Every revision has the calls, so a call id marks the end, not a
-        position.
+        The boundary is found by tool call id, not by position, because an app may omit reasoning
+        parts from one revision and include them in the next.
         """
         if self.overtaken_call == "":
             return 0
@@ -166,6 +167,7 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
                 if growth is not None:
                     return _grow(state, context, command, growth)
                 known = first_result(context.meta.tree, command.messages, rows)
+        # A retry gets its original result, even if the checks below would fail by now.
         if known is not None:
             return known, None
         check_active(context)
@@ -194,7 +196,7 @@ def _branch_off(state: ShardState, context: Context, command: AppendMessages) ->
     check_floor(window, command, is_beginning=prompt_seq == parent)
     missing = missing_calls(window, command.messages) if parent else []
     _check_found(command, missing)
-    # Nothing is refused from here on.
+    # All checks have passed. Nothing below may raise, because the state changes from here on.
     if switch is not None:
         carry_out_switch(state, context, switch, command.rules)
     result, event = _join(state, context, command, _return_calls(context, command, missing))
@@ -206,7 +208,7 @@ def _branch_off(state: ShardState, context: Context, command: AppendMessages) ->
 def _grow(
     state: ShardState, context: Context, command: AppendMessages, growth: Growth
 ) -> CommandOutcome:
-    """Replace an open message, and append the new messages that follow it in the command."""
+    """Update an unfinished message, and append any new messages that follow it in the command."""
     check_active(context)
     meta, window, (rows, position) = context.meta, context.window, growth
     check_guards(command, meta.version, meta.last_seq)
@@ -240,7 +242,7 @@ def _grow(
     check_floor(window, command, is_beginning=meta.history.prompt_seq >= head)
     missing = missing_calls(window, joining)
     _check_found(command, missing)
-    # Nothing is refused from here on.
+    # All checks have passed. Nothing below may raise, because the state changes from here on.
     context.window = window
     late = _return_calls(context, command, missing)
     resent = Resent(rows[0].seq, rows[-1].seq, sum([message.tokens for message in known]))
@@ -248,8 +250,8 @@ def _grow(
 
 
 def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
-    """The state of an open message before it is replaced, and the window for its next revision. If
-    the message ends the window, that is a new window without the message."""
+    """Return an unfinished message's state before an update, and the window to put the update into.
+    If the message ends the window, that is a copy without it."""
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
     assert opened is not None
@@ -284,14 +286,14 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
-    """Raises `Stale` if the leader has not searched the history for one of the calls."""
+    """Raise `Stale` unless the leader has searched the history for all `missing` tool calls."""
     if not {found.call_id for found in command.found}.issuperset(missing):
         raise Stale("A tool call has left the window.", calls=missing)
 
 
 def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:
-    """For results whose calls have left the window, put the units of these calls back. Returns the
-    seqs of the calls that came back."""
+    """Bring evicted tool calls back into the window, because their results have arrived. Return the
+    seqs of these calls."""
     if not missing:
         return []
     units = {found.call_id: found.unit for found in command.found}
@@ -309,7 +311,7 @@ def _return_calls(context: Context, command: AppendMessages, missing: list[str])
 
 
 class Former(NamedTuple):
-    """What an open message was before the command replaces it."""
+    """The state of an unfinished message before a command updates it."""
 
     row: IdRow
     opened: OpenMessage
@@ -318,11 +320,12 @@ class Former(NamedTuple):
     thinking: Thinking
     is_pinned: bool
     is_at_end: bool
-    """Whether it ended the window. If so, it was taken out, and its next revision joins there."""
+    """Whether the message was last in the window. If so, it has been removed, and its update is
+    appended."""
     is_in_window: bool
-    """Whether the window gets its next revision."""
+    """Whether the updated message belongs in the window."""
     is_rewritten: bool
-    """Whether replacing it changes the window before its end."""
+    """Whether the update changes the window anywhere but at its end."""
     items: int
     """By how many items the window shrank when the message was taken out."""
     shortened: MessageItem | None
@@ -330,8 +333,8 @@ class Former(NamedTuple):
 
 
 class Resent(NamedTuple):
-    """The first messages of an append, if they are already in the history. `tokens` is the cost of
-    the unchanged ones."""
+    """The leading messages of an append that were already in the history. `tokens` counts the
+    unchanged ones."""
 
     first_seq: int
     last_seq: int
@@ -346,8 +349,8 @@ def _join(
     former: Former | None = None,
     resent: Resent | None = None,
 ) -> CommandOutcome:
-    """Carry out an append that was checked. `late` are the seqs of calls that have returned to the
-    window."""
+    """Add the messages of a validated append, compact the window, and return the result. `late` has
+    the seqs of tool calls that were brought back for their results."""
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
@@ -411,10 +414,11 @@ def _add_messages(
     former: Former | None,
     late: list[int],
 ) -> list[MessageItem]:
-    """Add the messages to the history and the window. Adds to `late` the seqs of calls that get a
-    late result, and the seqs of late answers."""
+    """Add the command's messages to the history and the window. `late` is extended with the seqs of
+    tool calls and answers that are affected by an out-of-order arrival."""
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
+    # An imported chat is dated by its first message, not by the import.
     is_backdated = first_seq == 1 and 0 < command.messages[0].at_ms < meta.created_at_ms
     if is_backdated and not previous_rules.apply_to(command.rules.compaction_revision):
         meta.history.began_at_ms = command.messages[0].at_ms
@@ -448,6 +452,7 @@ def _add_messages(
         if may_be_derived(item.body):
             derived = meta.history.derived or DerivedMessages()
             meta.history.derived = derived.with_message(item.seq, item.body)
+        # Only the command's first message can be a revision.
         replaced = None
     return items
 
@@ -463,6 +468,7 @@ def _charge(
     usage = message.usage
     assert usage is not None
     at_ms = min(message.at_ms or state.clock_ms, state.clock_ms)
+    # A streamed answer is one model call, so later saves add only the difference.
     if former is None or former.opened.usage is None:
         left_out = _left_out(context, usage.input_tokens, former.row.estimate if former else 0)
         state.changes.add_charge(Charge(at_ms, payer, usage, left_out))
@@ -471,11 +477,12 @@ def _charge(
 
 
 def _left_out(context: Context, billed: int, own: int) -> int:
-    """By how much a call was shorter than the visible history. The answer has `own` tokens there
-    already. Hidden messages and other branches count as messages of the average size."""
+    """Estimate how many tokens a model call saved compared with sending the whole visible history.
+    `billed` is its input, and `own` is the size of its answer as stored so far."""
     meta, preamble = context.meta, extra_tokens(context.meta)
     window = whole = context.window.tokens - own
     if meta.window.trimmed_for:
+        # Only the total is known, so hidden messages and other branches count at the average size.
         visible = count_in(meta.visible().ranges)
         whole = max(window, (meta.history.tokens - own) * visible // max(1, meta.last_seq))
     # The app may have sent its whole history, or have read the window for a smaller budget.
@@ -492,7 +499,8 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: Former | None, late: list[int]
 ) -> None:
-    """Seal the open messages that are overdue, and note which earlier messages changed (W6)."""
+    """Finalize overdue unfinished messages, and record which earlier messages the append has
+    changed (W6)."""
     meta = context.meta
     if meta.opened and meta.opened[0].seq < meta.last_seq:
         context.seal_overdue(state.clock_ms)
@@ -514,7 +522,7 @@ def _note_extension(
     former: Former | None,
     needs_record: bool,
 ) -> None:
-    """The window has only grown at its end: update its extents and its stable prefix."""
+    """Update a window's stored form and stable prefix after an append that changed only its end."""
     meta, window, first_seq = context.meta, context.window, added[0].seq
     context.note_joined(items_before, 0 if former is None else former.items)
     if first_seq == 1 and (former is None or window.stable_seq):
@@ -548,6 +556,7 @@ def _record_message(
             meta.tree if parent == seq - 1 else meta.tree.with_message(seq),
         )
         is_leading = history.prompt_seq == parent
+        # Some formats send tool results with the role "user". Those are not questions.
         if message.role == "user" and not (message.parts and message.parts[0].kind == RESULT):
             history.questions = (*history.questions[1 - QUESTIONS_MAX :], (seq, meta.version))
     else:
@@ -577,6 +586,7 @@ def _record_message(
         history.usage = add_usage(history.usage, usage)
         fields += b',"usage":%b' % usage.as_json()
     at_ms, time = state.clock_ms, state.timestamp()
+    # A client may backdate a message, but cannot date it in the future.
     if 0 < message.at_ms < at_ms:
         at_ms, time = message.at_ms, timestamp(message.at_ms).encode()
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, time)
@@ -610,8 +620,8 @@ def _record_message(
 
 
 def _take_back(state: ShardState, context: Context, former: Former, new: PreparedMessage) -> None:
-    """Undo what the former revision of an open message added: its entry in `opened`, its share of
-    the history's totals, and the files that `new` no longer has."""
+    """Before a message is updated, remove its old revision from the context's totals and unfinished
+    messages, and release the files that `new` no longer has."""
     meta, history = context.meta, context.meta.history
     meta.opened.remove(former.opened)
     history.size_bytes -= former.size_bytes
@@ -636,8 +646,9 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 
 
 def _answered(version: int, message: PreparedMessage, former: Former | None) -> bytes:
-    """The JSON members `window_version` and `overtaken` that a message needs in addition to its own
-    fields; see `Thinking`. `version` is the context's version after the append."""
+    """Return the extra JSON fields that say which window an answer was written for
+    (`window_version`), and how many of its parts are outdated (`overtaken`). `version` is the
+    context's version after the append."""
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
     if answered is None:
@@ -658,12 +669,14 @@ def _answered(version: int, message: PreparedMessage, former: Former | None) -> 
 def find_growth(
     meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
 ) -> Growth | None:
-    """The `Growth` of an append that revises an open message or adds messages after one; None for
-    any other append. `rows` has the ids of `messages` that are already in the history."""
+    """Detect an append that resends an unfinished message, to update it or to add messages after
+    it. Return None for any other append. `rows` has the message ids that are already stored."""
     known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
+    # The known messages must come first in the append, and be consecutive on their branch.
     if len(known) < len(rows) or any(meta.tree.parent(b.seq) != a.seq for a, b in pairwise(known)):
         return None
     changed = [at for at, row in enumerate(known) if not find_revision(row, messages[at].digest)]
+    # An append may revise only one message. If nothing is changed or new, it is a retry.
     if len(changed) > 1 or not (changed or len(known) < len(messages)):
         return None
     position = changed[0] if changed else None
@@ -672,7 +685,7 @@ def find_growth(
 
 
 class _Revision(msgspec.Struct):
-    """The members of a message that `read_thinking` needs."""
+    """The fields of a stored answer that say which window the model wrote it for."""
 
     window_version: int = 0
     overtaken: int = 0
@@ -682,7 +695,8 @@ _revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
-    """The `Thinking` of the open message with this row. `own` are its items in the window."""
+    """Return which window an unfinished answer was written for, and which of its parts are
+    outdated. `own` has the answer's items in the window."""
     if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
     revision = _revisions.decode(item.original)

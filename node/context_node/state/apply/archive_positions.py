@@ -1,8 +1,8 @@
-"""Archive positions: how far the archive has confirmed a history, and what may leave the hot store.
+"""Tracks how much of each history is archived, and trims (deletes) the nodes' own copies.
 
-The leader reports what the archive holds. Invariants: a trim never passes the newest message that
-the archive has confirmed (H6); messages in a window stay hot, and a command that returns an
-archived message to a window makes it hot again; clients see no change.
+The leader reports what the archive holds. Invariants: only messages that the archive has confirmed
+are trimmed (H6); messages in a window stay on the nodes, and are stored again if they return to a
+window; clients see no change.
 """
 
 from collections.abc import Iterable
@@ -33,8 +33,9 @@ def use_archive(state: ShardState, command: UseArchive) -> None:
 
 
 def note_archived(state: ShardState, command: NoteArchived) -> None:
-    """Take over the positions that are ahead of the present ones. Those of another incarnation are
-    ignored. Version, revision and times stay as they are."""
+    """Advance each context's archive position, and delete the local messages that are no longer
+    needed. Reports for an earlier context with the same id are ignored. Versions, revisions and
+    times do not change."""
     gone: dict[int, list[tuple[int, int]]] = {}
     for reached in command.archived:
         context = state.contexts.get(reached.context_id)
@@ -63,8 +64,8 @@ def note_archived(state: ShardState, command: NoteArchived) -> None:
 
 
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
-    """Put messages that a command brought from the archive back into the hot store if the window
-    holds them, because windows are read from there."""
+    """Store archived messages locally again if they have returned to the window, because windows
+    are read from the node's own database."""
     trimmed = context.meta.archive.trimmed_seq
     if not trimmed:
         return

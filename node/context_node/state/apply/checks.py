@@ -29,11 +29,12 @@ from context_windows.window.items import SYSTEM_ROLES
 from context_windows.window.window import Window
 
 WAITING_CALLS_MAX = 1_000
-"""Maximum number of a context's tool calls that wait for their results, revision 1."""
+"""The maximum number of tool calls in a context that may wait for results, since revision 1 of the
+state machine."""
 
 
 def check_active(context: Context) -> None:
-    """Raises `ContextTombstoned`."""
+    """Raise `ContextTombstoned` if the context is deleted."""
     if context.meta.status != ACTIVE:
         raise ContextTombstoned(
             "This context is deleted and takes no writes; PUT it to revive it.", id=context.id
@@ -100,17 +101,19 @@ def check_version(context: Context, if_version: int | None) -> None:
 
 
 def conflict(context: Context, message: str) -> VersionConflict:
-    """A conflict with the present version of the context."""
+    """Build a `VersionConflict` error that reports the context's current version and newest seq."""
     return VersionConflict(message, version=context.meta.version, last_seq=context.meta.last_seq)
 
 
 def check_floor(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
-    """Raises `Unprocessable` for an append that would exceed the limits of the window's floor.
-    `is_beginning`: the history has only system messages."""
+    """Raise `Unprocessable` if an append would add too much that cannot be evicted: system
+    messages, pins, or tool calls without results. `is_beginning` says that the history has only
+    system messages so far."""
     messages = command.messages
     parts = 0
     for message in messages:
         parts += len(message.parts)
+    # Most appends are far below the limits, even if every new part were a tool call.
     if (
         window.prefix_count + window.waiting + parts <= WAITING_CALLS_MAX
         and window.size_bytes <= WINDOW_BYTES_MAX
@@ -141,13 +144,14 @@ def check_floor(window: Window, command: AppendMessages, *, is_beginning: bool) 
 
 
 def model_basis(config: Config) -> Basis:
-    """For a command with new messages, which were counted for the context's model."""
+    """Return the precondition for a command with new messages: the model and tokenizer must not
+    have changed."""
     return Basis(config.tokenizer, config.model)
 
 
 def window_basis(context: Context) -> Basis:
-    """For a command that returns old messages to a window. It becomes stale with any rewrite, such
-    as an erasure or a switch of the branch."""
+    """Return the precondition for a command that brings old messages back into a window. It fails
+    after a change of model, a compaction, an erasure or any other rewrite."""
     meta = context.meta
     return Basis(
         meta.config.tokenizer, meta.config.model, len(meta.history.erasures), context.epoch
@@ -155,13 +159,13 @@ def window_basis(context: Context) -> Basis:
 
 
 def version_basis(context: Context) -> Basis:
-    """For a command with a count for each item of the window. It also becomes stale with an
-    append."""
+    """Return the precondition for a command that recounts a whole window. It fails after any change
+    to the window, even an append."""
     return replace(window_basis(context), version=context.meta.version)
 
 
 def check_basis(context: Context, basis: Basis) -> None:
-    """Raises `Stale` unless the context is as `basis` describes it."""
+    """Raise `Stale` if the context has changed since the leader prepared the command."""
     meta = context.meta
     if (
         basis.tokenizer != meta.config.tokenizer

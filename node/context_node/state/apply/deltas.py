@@ -1,9 +1,9 @@
-"""Applies deltas: saves of an open message that carry only what is new.
+"""Applies deltas: updates of a streaming message that carry only the new text.
 
-Only leaders of 0.2 propose them, so this module goes with the rules of that release.
+Only leaders running 0.2 propose them, so this module can be deleted with that release's rules.
 
-Invariant: a delta has the effect of an append of the whole revision. Only the costs of its cuts
-may be upper bounds, until `count_cuts`.
+Invariant: a delta has the same effect as appending the whole message, except that the token counts
+of its truncated forms may be upper bounds until `count_cuts`.
 """
 
 from msgspec.structs import replace
@@ -26,8 +26,8 @@ from context_windows.window.items import message_items
 def check_base(
     context: Context, row: IdRow | None, base_version: int, delta_digest: bytes, now_ms: int
 ) -> Appended | None:
-    """The first result of a delta that comes again; None if it is new and continues the present
-    revision of the open message. `row` is that of its id. Raises an `ApiError` otherwise."""
+    """Check that a text delta continues the stored revision of a streaming message, or raise an
+    `ApiError`. Return the original result for a retry, and None for a new delta."""
     if row is None:
         raise MessageNotFound("No message of this context has this id; append it first.")
     if (first := find_revision(row, delta_digest)) is not None:
@@ -49,7 +49,7 @@ def check_base(
 
 
 def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> CommandOutcome:
-    """Apply a delta. Raises an `ApiError`; the state is then unchanged."""
+    """Apply a text delta to a streaming message. An `ApiError` leaves the state unchanged."""
     context = state.existing(command)
     if context.meta.incarnation != command.incarnation:
         raise conflict(context, "The context was purged, and another one has its id now.")
@@ -81,8 +81,8 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
 
 
 def count_cuts(state: ShardState, command: CountCuts) -> None:
-    """Replace the bounds for the cuts of message `open_seq` by their costs. The window reads the
-    same afterwards. So the bounds stay if it has the message cut by them, or counted otherwise."""
+    """Replace upper bounds by exact token counts for the truncated forms of the streaming
+    message."""
     context = state.existing(command)
     meta, window = context.meta, context.window
     opened = meta.open_message(meta.open_seq)
@@ -99,6 +99,7 @@ def count_cuts(state: ShardState, command: CountCuts) -> None:
     messages = message_items(window.recent)
     own = [item for item in messages if item.seq == opened.seq and item.counts is None]
     costs, counted = ([part.tokens for part in parts] for parts in (info.parts, command.parts))
+    # The window must read the same afterwards, so keep the bounds if it already depends on them.
     if costs != counted or any(item.cuts for item in own):
         return
     context.window = window.with_recent(

@@ -57,7 +57,7 @@ from context_windows.window.synthetic_items import MarkerItem, SummaryItem
 from context_windows.window.window import joined
 
 RETURNING_BYTES_MAX = 16 << 20
-"""Size of messages at which no more return to a window, regardless of the budget."""
+"""The maximum size of the messages that are read back into a window, regardless of its budget."""
 
 ROWS_PER_READ = 16
 
@@ -68,12 +68,13 @@ class Derived(Protocol):
 
     @property
     def made_from(self) -> Sequence[Range]:
-        """The messages whose text it may have."""
+        """The ranges of messages from which this text may have been made."""
         ...
 
 
 class ErasureScope(NamedTuple):
-    """What the erasure of message `seq` takes from a context."""
+    """The messages affected by an erasure: message `seq`, and later messages with a provider's
+    summary of it."""
 
     seq: int
     provider_summaries: tuple[int, ...]
@@ -91,11 +92,11 @@ class ErasureScope(NamedTuple):
 
     @property
     def seqs(self) -> tuple[int, ...]:
-        """The messages that change."""
+        """The seqs of all messages that the erasure changes."""
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
     def on(self, branch: Branch) -> "ErasureScope | None":
-        """What the windows of a branch lose; None if it does not have the message."""
+        """Narrow the erasure to one branch. Return None if the erased message is not on it."""
         if self.seq not in branch:
             return None
         return ErasureScope(
@@ -103,27 +104,29 @@ class ErasureScope(NamedTuple):
         )
 
     def reaches(self, derived: Derived) -> bool:
-        """Whether a text was made from one of `seqs`. This is the one rule for all such texts."""
+        """Return whether a summary or other derived text was made from an affected message, and so
+        must be erased too."""
         return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
 
     def redacted(self, message: StoredMessage) -> StoredMessage:
-        """What is left of a message."""
+        """Return a message as it is after this erasure."""
         if message.seq not in self.seqs:
             return message
         return redacted(message, [Erasure(message.seq, 0, message.seq == self.seq)])
 
 
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
-    """The extents of a window without all that was made from the message. They name its tombstone:
-    see `without_tombstones`."""
+    """Remove everything that was derived from an erased message from a stored window. The message's
+    tombstone stays; see `without_tombstones`."""
     return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
 
 def _without_derived(
     extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
 ) -> list[Extent]:
-    """`is_discounted`: whether the window loses a provider's summary. What stood before that has
-    had no cost."""
+    """Remove the texts derived from an erased message from a stored window. Set `is_discounted` if
+    the window loses a provider's summary, so that the messages before it count against the budget
+    again."""
     kept: list[Extent] = []
     for extent in extents:
         match extent:
@@ -147,7 +150,8 @@ def _without_derived(
 
 
 def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
-    """The messages for which only the lost summaries of a window stood, ascending."""
+    """Return the ascending ranges of messages that a window covered only by summaries that are now
+    erased."""
     new = redacted_extents(extents, scope)
     kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
     lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
@@ -156,7 +160,7 @@ def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
 
 
 def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
-    """The messages that may return to the window, ascending."""
+    """Return the ascending ranges of messages that may refill the window after an erasure."""
     extents, branch = context.window_extents(), context.meta.visible()
     ranges = uncovered(extents, scope)
     if _holds_any(extents, [scope.seq]) and not any(
@@ -177,8 +181,8 @@ def redacted_window(
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """The items of the window after the erasure. `archived` are trimmed messages that may
-    return. Items that return have the counts of their time."""
+    """Return the window's items after an erasure. Messages that return, from `rows` or from
+    `archived`, keep their original token counts."""
     history = _History(context, scope, rows, archived)
     old = context.window.items
     items = without_messages(old, lambda seq: seq == scope.seq)
@@ -191,6 +195,7 @@ def redacted_window(
     ranges = returning_ranges(context, scope)
     earlier = _earlier_summaries(context, scope, rows)
     first: list[Item] = []
+    # The erased summary had replaced the system prompt, so the original prompt returns.
     if _has_system_summary(old) and not _has_system_summary([*items, *earlier]):
         prompt = without(
             context.meta.visible().between(1, context.meta.history.prompt_seq), held_ranges(extents)
@@ -206,8 +211,8 @@ def redacted_window(
 
 
 def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
-    """The items of `redacted_window` that may have the counts of an earlier model: those that have
-    returned, or have their cost again."""
+    """Return the items that need recounting after an erasure, because their token counts may be for
+    an earlier model."""
     recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
         return []
@@ -221,15 +226,15 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
 
 
 def _count_key(item: Item) -> tuple[object, ...]:
-    """Equal for two items that are the same message or summary at the same cost."""
+    """Return a key that identifies a message or summary together with its token count."""
     return type(item), item.seq, item.tokens, item.origin if type(item) is SummaryItem else None
 
 
 def past_records(
     context: Context, rows: StoredRows, first: int = 0, last: int | None = None
 ) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """(version, head, record) of a context's past windows in [first, last], the newest first, and
-    at most `REWRITES_MAX`."""
+    """Yield (version, last seq of the active branch, record) for the past windows with versions in
+    [first, last]. At most `REWRITES_MAX` are read, newest first."""
     head, last = 0, context.meta.version if last is None else last
     for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
         record = read_rewrite(encoded)
@@ -253,7 +258,7 @@ class _History:
     archived: Sequence[StoredMessage]
 
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
-        """Ascending."""
+        """Read the available messages in these ranges, in ascending order."""
         stored = self.rows.messages(self.context.ordinal, ranges)
         found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
         for each in self.archived:
@@ -262,7 +267,8 @@ class _History:
         return [found[seq] for seq in sorted(found)]
 
     def newest_first(self, ranges: list[Range]) -> Iterator[Item]:
-        """Ends where only the archive has the messages."""
+        """Yield the messages in these ranges, newest first, and stop where they are only in the
+        archive."""
         for first, last in reversed(ranges):
             for high in range(last, first - 1, -ROWS_PER_READ):
                 low = max(first, high - ROWS_PER_READ + 1)
@@ -273,8 +279,8 @@ class _History:
 
 
 def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
-    """Those that the lost summaries had replaced, and that do not cover the message. Of two for the
-    same messages it takes the newer."""
+    """Find older summaries that can replace the erased ones, because they do not cover the erased
+    message. If two overlap, the newer one wins."""
     lost = [
         each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
     ]
@@ -306,7 +312,8 @@ def _has_system_summary(items: Sequence[Item]) -> bool:
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
-    """As many first ones as cost at most `room` tokens."""
+    """Take items until `room` tokens or a size limit is reached. With `needs_one`, take at least
+    one usable message, even if it does not fit."""
     taken: list[Item] = []
     size = 0
     for item in items:
@@ -335,6 +342,8 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
         return Rewritten(meta.version), None
     assert rows is not None
     scope = ErasureScope.of(context, command.seq)
+    # A context with many past windows takes several commands. Only the last erases the message
+    # itself.
     if command.last_version is not None:
         _erase_past(state, context, command, scope, rows)
         return Done(), None
@@ -390,7 +399,8 @@ def _erase_past(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Take the message from the command's past windows, and from the digests of keys."""
+    """Erase the texts derived from a message from past windows, and the request hashes that could
+    confirm its content."""
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
     for version, head, old in records:
@@ -411,7 +421,8 @@ def _erase_past(
 def _had_text(
     result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
 ) -> bool:
-    """Whether the request with this result had some of the erased text. Its digest must go."""
+    """Return whether the request that gave this result may have contained erased text, so that its
+    hash must be erased too."""
     match result:
         case Appended(first_seq, last_seq):
             return any(first_seq <= seq <= last_seq for seq in scope.seqs)
@@ -429,8 +440,8 @@ def _rewrite_window(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """It is a rewrite also if the window stays as it is: that ends what was prepared for the
-    window before, such as a summary that is being written."""
+    """Remove an erased message from the current window. The version advances even if the window is
+    unchanged, to cancel work that has read the message, such as a summary in progress."""
     meta, window = context.meta, context.window
     plan, archived = (
         state.plan(context, command.rules),
@@ -452,8 +463,8 @@ def _rewrite_window(
 
 
 def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """The items with counts for the context's model. The leader may have expected other items.
-    These get upper bounds, because a busy context could make an erasure stale for ever."""
+    """Give the items token counts for the current model. Items that the leader did not count get
+    upper bounds, because retrying could delay an erasure in a busy context forever."""
     known = by_item(recounts)
     new = {
         item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])

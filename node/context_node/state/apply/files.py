@@ -24,7 +24,8 @@ INTERRUPTED = "The upload of a file was interrupted, and nothing was written; re
 
 
 def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcome:
-    """Raises `Unavailable` for a chunk whose upload has ended."""
+    """Apply a command that uploads or moves a file. Raises `Unavailable` for a chunk whose upload
+    has ended."""
     match command:
         case StoreChunk():
             _store_chunk(state, command)
@@ -37,7 +38,7 @@ def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcom
 
 
 def end_upload(state: ShardState, name: bytes) -> Event | None:
-    """Forget an upload, and delete what no context has taken of it."""
+    """End an upload, and delete any of its rows and files that no context uses."""
     upload = state.uploads.pop(name, None)
     if upload is None:
         return None
@@ -64,7 +65,7 @@ def check_files(state: ShardState, context_id: str, files: Iterable[FileRef]) ->
 
 
 def add_files(state: ShardState, context: Context, seq: int, files: Iterable[FileRef]) -> None:
-    """Note the files of the newest message. They have passed `check_files`."""
+    """Record that message `seq` contains these files, which must have passed `check_files`."""
     for file in files:
         held = context.files.get(file.digest) or HeldFile(file.size_bytes, file.media_type, ())
         if seq not in held.seqs[-1:]:
@@ -72,7 +73,8 @@ def add_files(state: ShardState, context: Context, seq: int, files: Iterable[Fil
 
 
 def drop_files(state: ShardState, context: Context, seq: int, kept: Sequence[FileRef] = ()) -> None:
-    """Message `seq` has lost its files, except `kept`. A file goes with its last message."""
+    """Detach all files except `kept` from message `seq`. A file is released once no message refers
+    to it."""
     digests = {file.digest for file in kept}
     for digest, held in list(context.files.items()):
         if seq in held.seqs and digest not in digests:
@@ -97,7 +99,7 @@ def _store_chunk(state: ShardState, command: StoreChunk) -> None:
 def _hold(
     state: ShardState, context: Context, digest: bytes, held: HeldFile, seqs: tuple[int, ...]
 ) -> None:
-    """Set the messages that have a file. Without any, the context lets it go."""
+    """Set which of a context's messages contain a file. If `seqs` is empty, release the file."""
     changes, key = state.changes.files, (context.ordinal, digest)
     context.meta.rows.file_changes += bool(seqs) != (digest in context.files)
     if seqs:

@@ -12,7 +12,8 @@ from context_windows.window.synthetic_items import MarkerItem
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:
-    """The first question of the active branch that came after this version; 0 if none did."""
+    """Return the seq of the first user message on the active branch that arrived after
+    `window_version`, or 0."""
     for seq, version in meta.history.questions:
         if version > window_version and seq in meta.branch:
             return seq
@@ -20,8 +21,8 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:
-    """`Info.precedes` for an answer to the window at this version, in an append that begins at
-    `first_seq`."""
+    """Return the seq of the user message before which a late answer belongs, or 0 if it belongs at
+    the end. The model read the window at `window_version`, and the append begins at `first_seq`."""
     meta, window = context.meta, context.window
     seq = unread_question(meta, window_version)
     if not 0 < seq < first_seq or (position := window.question_position(seq)) is None:

@@ -64,7 +64,8 @@ NOT_EMPTY = (
 
 
 def load_rows(state: ShardState, command: LoadRows) -> None:
-    """Apply a part. Raises `ContextExists`, and as `waiting_load` and `_check_policy` do."""
+    """Store one part of the rows of a restore or a fork. Raises an `ApiError` if the id is taken, a
+    part or a policy is missing, or the copy was interrupted."""
     part = command.part
     if (load := waiting_load(state, part, command.start)) is None:
         return
@@ -89,8 +90,8 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
-    """The load whose next part this is; None if it has the part. Raises `Stale` if the load has
-    ended, and `Unprocessable` after a gap."""
+    """Return the restore or fork that expects this part next, or None if the part is a duplicate.
+    Raises `Stale` if the copy has ended, or `Unprocessable` if a part is missing."""
     load = state.uploads.get(part.name.encode())
     if load is None:
         if start is None or part.number != 1:
@@ -102,8 +103,8 @@ def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upl
 
 
 def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found) -> CommandOutcome:
-    """Create the context of a load. Raises `ContextExists`, `Stale` if the load has ended, and the
-    errors of `_check_policy`."""
+    """Create a forked or restored context from its copied rows. Raises `ContextExists`, `Stale` if
+    the copy was interrupted, or `Unavailable` if the shard lacks its policy."""
     if (present := state.contexts.get(command.context_id)) is not None:
         if (known := state.known_key(present, command.key, command.rules, found)) is None:
             raise exists(present.id)
@@ -139,7 +140,7 @@ def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found
 
 
 def exists(context_id: str) -> ContextExists:
-    """The error for a load under the id of a context."""
+    """Build the error for a fork or a restore whose context id is already taken."""
     return ContextExists("A context with this id exists; use another id.", id=context_id)
 
 
@@ -154,7 +155,8 @@ def _check_policy(state: ShardState, config: Config) -> None:
 
 
 def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config) -> None:
-    """Give the rows and files of a load to their context."""
+    """Transfer the copied rows and files to their new context, and reset `load` for the next
+    context."""
     files = state.changes.files
     for digest, file in end.files:
         files.held[load.ordinal, digest] = file
@@ -166,7 +168,7 @@ def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config)
 
 
 def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> None:
-    """Fit the window of an earlier time to the present settings."""
+    """Set a new fork's times and preview, and fit its inherited window to the current settings."""
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
     meta.history.began_at_ms, meta.history.tokens = 0, context.window.tokens
@@ -190,6 +192,7 @@ def _finish_restored(
         opened.is_recorded = True
     state.changes.add_rewrite(context, 0, restored_record(context))
     state.changes.add_rewrite(context, meta.version, rewrite_record(context, state.limits(context)))
+    # The context would look idle, although no client could write to it.
     state.retention = held(state.retention, command.at_ms)
     if command.completion.is_rebuilt:
         _rebuild(state, context, command.rules, rows)
@@ -202,8 +205,8 @@ def _finish_restored(
 
 
 def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows) -> None:
-    """Rebuild the window as by hand, from enough messages to fill it and to find the call of the
-    newest result."""
+    """Rebuild a restored context's window from its newest messages. Enough are read to fill the
+    budget and to find the call of the newest tool result."""
     meta, plan = context.meta, state.plan(context, rules)
     messages: list[StoredMessage] = []
     tokens = size = 0
@@ -229,8 +232,8 @@ def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows
 
 
 def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
-    """Raises `Unprocessable` if a context was created since the leader looked, or another restore
-    runs."""
+    """Close the shard to clients in order to restore a backup. Raises `Unprocessable` if the shard
+    is no longer empty, or another restore is running."""
     if state.restore.backup == command.backup:
         return
     if command.backup == CANCELLED:
@@ -242,6 +245,8 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
         raise _other_restore(state.restore.backup)
     if state.next_ordinal != command.next_ordinal:
         raise Unprocessable(NOT_EMPTY)
+    # Start from the clock, so that no context gets an incarnation that clients know from the old
+    # cluster.
     base = max(state.clock_ms, state.restore.incarnation_base + index)
     state.restore = RestoreProgress(command.backup, True, base)
     state.reached_ms = max(state.reached_ms, command.reached_ms)
@@ -249,7 +254,8 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
 
 
 def end_restore(state: ShardState, command: EndRestore) -> CommandOutcome:
-    """Raises the errors of `is_restoring` and `waiting_load`."""
+    """Finish restoring a backup, and open the shard to clients. Raises an `ApiError` if the restore
+    has not begun or a part is missing."""
     last = LoadPart(command.backup, command.parts + 1, [])
     if not is_restoring(state.restore, command.backup) or not waiting_load(state, last, None):
         return Done(), None
@@ -288,7 +294,7 @@ def _other_restore(backup: str) -> Unprocessable:
 
 
 def restore_policies(state: ShardState, command: RestorePolicies) -> None:
-    """In the system group: add policies of a backup. Adding one again changes nothing."""
+    """Add a backup's policies to the cluster. Repeating the command changes nothing."""
     if state.restore.backup == command.backup:
         return
     if command.is_last:
@@ -301,12 +307,12 @@ def restore_policies(state: ShardState, command: RestorePolicies) -> None:
 
 
 def _merged(present: PolicyRecord, restored: PolicyRecord) -> PolicyRecord:
-    """The policy of a name that the cluster and the backup both have. The cluster's settings stay,
-    unless it has deleted them. The generation is above that of any other settings, so that shards
-    copy it and contexts adopt it."""
+    """Merge two policies with the same name, from the cluster and from a backup. The cluster's
+    settings win, unless its policy is deleted."""
     if has_same_settings(present, restored):
         return replace(restored, generation=max(present.generation, restored.generation))
     kept, other = (restored, present) if present.deleted else (present, restored)
+    # Shards and contexts adopt other settings only if the generation is higher.
     return replace(kept, generation=max(kept.generation, other.generation + 1))
 
 

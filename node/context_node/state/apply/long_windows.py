@@ -1,5 +1,5 @@
-"""Finds the commands that would hold the event loop, because they work on a long window or carry a
-large preamble (S1)."""
+"""Detects the commands that would block the event loop, because they work on a long window or carry
+large instructions and tools (S1)."""
 
 from collections.abc import Sequence
 
@@ -50,7 +50,8 @@ WindowCommand = (
 """Commands that may work on a whole window."""
 
 LONG_PARTS = 4
-"""Number of entries above which a load counts as long, by its size."""
+"""The number of log entries above which a forked or restored context is assumed to have a long
+window."""
 
 LARGE_PREAMBLE_BYTES = 128 << 10
 
@@ -89,6 +90,7 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
     meta = context.meta
     if any(_stands_inside(meta, message) for message in messages):
         return True
+    # A plain append works on the whole window only if it triggers a compaction.
     plan = context.plan or state.build_plan(meta.config, messages_budget(meta), command.rules)
     free = free_tokens(window, plan)
     if command.extra_tokens is not None:
@@ -97,13 +99,15 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
 
 
 def _is_long(window: Window, more: Sequence[StoredMessage] = ()) -> bool:
-    """A message without a body is a reference, which only large commands have."""
+    """Return whether a window is long once these messages are added."""
+    # Bodies are left out only of large commands, so a missing body counts as large.
     size = window.size_bytes + sum([len(each.body) or LONG_BYTES for each in more])
     return window.count + len(more) > LONG_ITEMS or size >= LONG_BYTES
 
 
 def _stands_inside(meta: ContextMeta, message: PreparedMessage) -> bool:
-    """Whether a message goes before the end of the window: a revision, or a late answer."""
+    """Return whether a message belongs before the end of the window, as an update of an earlier
+    message or an out-of-order answer does."""
     for opened in meta.opened:
         if opened.id == message.id:
             return opened.seq != meta.open_seq and meta.is_visible(opened.seq)

@@ -136,6 +136,7 @@ class Machine(ShardState):
 
     def apply(self, index: int, command: Command, found: Found = NOTHING_FOUND) -> CommandOutcome:
         """Apply the command of log entry `index`. Client input never makes it raise."""
+        # Leaders' clocks differ, and the shard's time must not go back when the leader changes.
         if command.at_ms > self.clock_ms:
             self.clock_ms = command.at_ms
         try:
@@ -154,6 +155,8 @@ class Machine(ShardState):
                 if isinstance(command, ContextCommand)
                 else None
             )
+            # Comparing before and after catches every command that invalidates quotes in other
+            # contexts.
             before = shared_state(context)
             outcome = self._apply_other(index, command, found)
             if context is not None and before is not None:
@@ -262,6 +265,7 @@ class Machine(ShardState):
 
     def _apply_keyed(self, command: KeyedWrite, found: Found) -> CommandOutcome:
         context = self.existing(command)
+        # A retry gets its original result, even if the context has been deleted since.
         if (known := self.known_key(context, command.key, command.rules, found)) is not None:
             return known, None
         check_active(context)
@@ -304,7 +308,7 @@ class Machine(ShardState):
         preamble = (self.checked_preamble if is_configured else self.preamble)(config, own)
         is_recounted = command.recounts is not None
         refilled = command.head and head_window(context, command.head, is_recounted=is_recounted)
-        # Nothing is refused from here on.
+        # All checks have passed. Nothing below may raise, because the state changes from here on.
         event, is_changed = None, is_configured or metadata != meta.metadata
         settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
         is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
@@ -428,7 +432,8 @@ class Machine(ShardState):
 
 
 def _needs_open_shard(command: Command) -> bool:
-    """Whether a running restore refuses the command. It repeats erasures itself."""
+    """Return whether a command is refused while a backup is being restored. The restore's own
+    commands, including its erasures, are allowed."""
     if isinstance(command, Purge | EraseMessage):
         return command.actor.cause != "restore"
     if isinstance(command, WithholdMessages):
@@ -439,5 +444,6 @@ def _needs_open_shard(command: Command) -> bool:
 
 
 def _limits(config: Config) -> tuple[object, ...]:
-    """What affects a window as it is. A new tokenizer or model does so by its `recounts`."""
+    """Return the settings whose change requires compacting the window again. A new model or
+    tokenizer is handled by recounting instead."""
     return config.token_budget, config.trigger_ratio, config.target_ratio, config.policy

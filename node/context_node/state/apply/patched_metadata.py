@@ -29,7 +29,7 @@ from context_windows.messages.parts import encode_json
 
 
 def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found) -> CommandOutcome:
-    """Apply a patch. Raises an `ApiError`; the state is then unchanged."""
+    """Apply a merge patch to a message's metadata. An `ApiError` leaves the state unchanged."""
     context = state.existing(command, command.incarnation)
     meta, seq = context.meta, command.seq
     if (known := state.known_key(context, command.key, command.rules, found)) is not None:
@@ -59,7 +59,8 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
 
 
 def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
-    """Give a new context those of the rows whose messages it has, as of its present revision."""
+    """Copy changes of message metadata into a new context, skipping the messages that it does not
+    have."""
     meta = context.meta
     meta.rows.patched_bytes = meta.rows.patched_revision = 0
     for seq, _, members in rows:
@@ -69,8 +70,8 @@ def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) ->
 
 
 def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
-    """Remove all members of an erased message, as of the context's present revision. The row stays,
-    so that the archive learns of it."""
+    """Clear the patched metadata of an erased message. The empty row stays, so that the archive
+    learns of the change."""
     context.meta.rows.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
     _store(state, context, row.seq, NO_MEMBERS)
 

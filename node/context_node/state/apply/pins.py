@@ -1,7 +1,7 @@
-"""Pins, and the units that return to a window for a pin or for a late result.
+"""Pins messages, and brings evicted messages back for a pin or for a late tool result.
 
-A pinned message that had left the window comes back with its unit. The leader finds the unit in the
-history with `find_unit` and sends it with the command. Only `pin` changes the context.
+A message returns with its unit: the tool calls and results that must stay with it. The leader finds
+the unit with `find_unit` and sends it with the command. Only `pin` changes the context.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -69,8 +69,9 @@ def check_may_pin(meta: ContextMeta, seq: int) -> None:
 def _with_pinned_unit(
     items: Sequence[Item], seq: int, restored: Sequence[StoredMessage]
 ) -> list[Item]:
-    """The items with the message `seq` pinned. It has left the window, and comes back with its
-    unit, `restored`, which replaces the parts of the unit that are still in the window."""
+    """Return the window's items with the evicted message `seq` brought back and pinned. `restored`
+    has the message with its tool calls and results, and replaces any of them still in the
+    window."""
     if not any(each.seq == seq for each in restored):
         raise Stale(f"Message {seq} has just left the window.")
     if not any(map(_has_parts, restored)):
@@ -93,8 +94,8 @@ def _has_parts(message: StoredMessage) -> bool:
 
 
 def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
-    """`unit_items` for stored messages. A message that is in no window comes back alone, without
-    parts."""
+    """Return message `seq` with the tool calls and results that must stay with it. A message that
+    cannot appear in a window is returned alone, with all parts skipped."""
     by_seq = {row.seq: row for row in rows}
     members = unit_items(map(restored_item, rows), seq, call_id)
     if not members and seq in by_seq:
@@ -104,7 +105,8 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
 
 
 def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> dict[str, int]:
-    """By call id, the seq of the newest message that has the call. `rows` are ascending."""
+    """Map each tool call id to the newest message that contains the call. `rows` must be in
+    ascending order."""
     return {
         part.call_id: row.seq
         for row in rows
@@ -116,7 +118,8 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
 def with_unit(
     items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """`with_unit_items` for the result of `find_unit`."""
+    """Insert an evicted message, with its tool calls and results, into a window's items. Return
+    None if their call ids are in use again."""
     rows = filter(_has_parts, restored)
     unit = [edited(restored_item(row), skipped=row.skipped) for row in rows]
     return with_unit_items(items, unit, pinned_seq)

@@ -1,8 +1,8 @@
-"""Gives the question of an append its block of recalled messages.
+"""Inserts a block of quotes from earlier messages before a new user message.
 
-The leader has searched, and the command has its candidates in the order of their scores. Which of
-them the window lacks is known only here, because the same append may evict messages and earlier
-blocks. Invariant: the block never makes a compaction due that it does not survive.
+The leader has searched, and the command has the candidates, best first. The choice is made here,
+because the same append may evict messages and earlier blocks. Invariant: a block never triggers a
+compaction that removes the block itself.
 """
 
 from collections.abc import Sequence, Set
@@ -29,21 +29,21 @@ from context_windows.window.synthetic_items import RecalledItem
 from context_windows.window.window import Window
 
 BLOCK_SHARE_MAX = 0.75
-"""Maximum share of a new block in the room that the floor leaves. The rest is for the latest turns,
-and lets a read with a somewhat smaller budget keep the block."""
+"""The maximum share of the available tokens that newly recalled quotes may take. The rest is for
+the latest turns, and lets a read with a slightly smaller budget keep the quotes."""
 
 PROFILE_DIVISOR = 3
-"""A profile may take this fraction of the room."""
+"""A user's profile may take at most the window's available tokens divided by this number."""
 
 SURE_DIVISOR = 4
-"""A block may always take this fraction of the room. It takes more only if the turn before its
-question stays. Where the client or a compactor compacts, all messages must stay for that, because
-an eviction loses what no summary has."""
+"""Recalled quotes may always take the window's available tokens divided by this number. They get
+more only if the previous turn still fits. If a client or a summarizer compacts the window, all
+messages must still fit, because evicted text would be in no summary."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
-    """The position of the question among the messages of an append: a user's finished text without
-    tool results, which only system messages follow. None if there is none."""
+    """Return the position of the appended message to recall for, or None. It must be a finished
+    user message with text and no tool parts, followed only by system messages."""
     for position in reversed(range(len(messages))):
         message = messages[position]
         if message.role not in SYSTEM_ROLES:
@@ -59,17 +59,18 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
 
 
 def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> bool:
-    """The rule of `auto`, on the best scores outside and inside the window."""
+    """Return whether the best match outside the window beats the best match inside by enough to
+    recall it."""
     return best_outside > ratio * best_inside
 
 
 def compact_with_recall(
     context: Context, plan: Plan, candidates: Candidates, question_seq: int
 ) -> tuple[Outcome, RecallResult]:
-    """As `compact`, for a window that the question has just joined. Adds its block, and the
-    profile."""
+    """Add recalled quotes and the user's profile for a new user message, and compact the window."""
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
+    # The search results may belong to a purged context with the same id.
     if candidates.incarnation != meta.incarnation:
         return compact(window, plan), skipped(candidates.skipped or "no_match")
     is_offered = False
@@ -92,7 +93,8 @@ def compact_with_recall(
 
 
 def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int) -> None:
-    """If it does not fit, the next question tries again: that may have a larger budget."""
+    """Add the user's profile to the window if it fits. If not, the next user message tries again,
+    since it may have a larger budget."""
     window, meta = context.window, context.meta
     if not shared.profile:
         meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_profile=True)
@@ -114,7 +116,8 @@ def _compact_with_block(
         window.insert_recent(with_block(window.items, block))
     outcome = compact(window, plan)
     if outcome.changed:
-        # What has just left may be better. It gets only free room, so nothing more leaves.
+        # The messages that were just evicted may match better, so choose again. The new block gets
+        # only free room, so nothing more is evicted.
         window.replace_items([item for item in window.items if item is not block])
         block = choice.block(
             window.items, min(_tokens_max(window, plan), free_tokens(window, plan))
@@ -127,7 +130,7 @@ def _compact_with_block(
 
 
 def _tokens_max(window: Window, plan: Plan) -> int:
-    """The maximum size of a new block."""
+    """Return the maximum tokens for a new block of recalled quotes."""
     bare = Window()
     bare.replace_items(
         [at for at in window.items if type(at) is not RecalledItem or at.is_profile()]
@@ -146,8 +149,8 @@ def _tokens_max(window: Window, plan: Plan) -> int:
 
 
 class _Choice:
-    """Chooses among the candidates for one question. `failure` says why the last choice gave no
-    block."""
+    """Chooses which search results to quote for one user message. `failure` says why the last
+    attempt chose none."""
 
     def __init__(self, meta: ContextMeta, candidates: Candidates, question_seq: int) -> None:
         # The leader may have searched before an erasure, a switch of the branch or a hiding.
@@ -166,7 +169,8 @@ class _Choice:
         self.failure = skipped("no_match")
 
     def block(self, items: Sequence[Item], tokens_max: int) -> RecalledItem | None:
-        """The block for a window with these items."""
+        """Build a block of quotes from the best matches that are not in `items`, or return None if
+        none is needed or fits."""
         candidates, shown = self._candidates, _shown_places(items)
         outside = [quote for quote in self._quotes if quote.place not in shown]
         if not outside:
@@ -188,7 +192,7 @@ class _Choice:
 
 
 def _shown_places(items: Sequence[Item]) -> Set[Place]:
-    """The messages that a window has, also in blocks."""
+    """Return (context id, seq) of every message that a window contains or quotes."""
     shown = {("", item.seq) for item in items if type(item) is MessageItem}
     for block in [item for item in items if type(item) is RecalledItem and item.seq]:
         shown.update([("", seq) for seq in quoted_seqs(block)])

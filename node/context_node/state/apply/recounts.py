@@ -29,7 +29,7 @@ def recounted_items(
 
 
 def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
-    """The recounts by the kind and the seq of their items, in order."""
+    """Group new token counts by the kind and seq of their window item, keeping their order."""
     found: dict[tuple[int, int], list[Recount]] = {}
     for recount in recounts:
         found.setdefault((recount.kind, recount.seq), []).append(recount)
@@ -37,8 +37,8 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """The item with its new counts. Lists, and summaries with one seq, take them in window
-    order."""
+    """Return a window item with new token counts. Lists and summaries can share a seq, so each
+    consumes the first entry of `recounts`."""
     if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
     if not recounts or not isinstance(item, MessageItem | SummaryItem | RecalledItem):
@@ -53,7 +53,8 @@ def recounted_item(item: Item, recounts: list[Recount]) -> Item:
 
 
 def upper_bound(item: Item) -> Recount:
-    """Counts for an item that the leader has not counted: no text has more tokens than bytes."""
+    """Return safe token counts for an item that the leader has not counted, using its size in bytes
+    as an upper bound."""
     parts = msgspec.json.decode(item.unedited_body())["parts"]
     sizes = zip(parts, item.parts, strict=True)
     counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
@@ -61,8 +62,8 @@ def upper_bound(item: Item) -> Recount:
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """The entries with new costs. `counts` has the two results of `count_pair` for each entry. If
-    its length does not fit, it was made for another list, and the entries get upper bounds."""
+    """Return a window's identifiers and notes with new token counts. `counts` has a key count and a
+    value count for each entry; if its length is wrong, upper bounds are used."""
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]
     return tuple(

@@ -1,12 +1,11 @@
-"""Keeps the entries of rebuilds, refills and switches small: they name messages that all replicas
-have.
+"""Keeps log entries small by referring to stored messages instead of including them.
 
     data = encode_command(by_reference(command, context))
     ...
     command = with_messages(command, list(referred(command, context, rows)))
 
-A reference is a `StoredMessage` without a body. The command's basis makes it stale if an erasure
-or a trim changes the rows before it is applied.
+A reference is a `StoredMessage` without a body. The command becomes stale if the rows are erased or
+moved to the archive before it is applied.
 """
 
 from collections.abc import Iterator, Sequence
@@ -28,7 +27,8 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context, Rows, RowsGone
 
 CARRIED_BYTES_MAX = 1 << 20
-"""Size of the messages up to which an entry has their bodies. References cost a flush."""
+"""The total size up to which a log entry includes old messages instead of referring to them.
+Resolving references requires a flush."""
 
 Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
 AnyReturning = TypeVar("AnyReturning", bound=Returning)
@@ -39,8 +39,8 @@ def has_references(command: Command) -> bool:
 
 
 def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
-    """The command with references, if it is large. Trimmed messages stay in it, and so do
-    those that may be open."""
+    """Replace the stored messages in a large command by references. Messages that are only in the
+    archive, or may still change, keep their bodies."""
     messages = returning(command)
     if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
         return command
@@ -59,8 +59,8 @@ def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning
 
 
 def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
-    """The `returning` messages with their bodies; none if the command is stale. `rows` has all
-    changes of earlier commands. Raises `RowsGone`."""
+    """Yield a command's stored messages with references resolved, or nothing if the command is
+    stale. `rows` must reflect all earlier commands. Raises `RowsGone`."""
     assert command.basis is not None
     try:
         check_basis(context, command.basis)
@@ -76,7 +76,8 @@ def referred(command: Returning, context: Context, rows: Rows) -> Iterator[Store
 
 
 def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
-    """The command with other `returning` messages."""
+    """Return a copy of a command in which `messages` are the messages to bring back into the
+    window."""
     if isinstance(command, RebuildWindow):
         return replace(command, messages=tuple(messages))
     if isinstance(command, SwitchBranch | PutConfig):

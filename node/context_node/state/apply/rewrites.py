@@ -69,8 +69,8 @@ from context_windows.window.window import Window, joined
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
-    """Replace a range of the window, or all of it, by summaries or other messages. Messages that
-    get none are hidden."""
+    """Replace a range of the window, or all of it, by summaries or other messages. If a client
+    sends no replacement, the range is hidden from the model."""
     version = context.meta.version + 1
     if (covers := command.covers) is not None:
         items = _replaced_range(context, command, covers, version)
@@ -142,7 +142,8 @@ def finish_rewrite(
 
 
 def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
-    """Raises `VersionConflict` if no run may begin now."""
+    """Reserve a range of messages for the summarizer or webhook. Raises `VersionConflict` if a run
+    is in progress, or the next one must wait."""
     context = state.existing(command)
     check_active(context)
     meta = context.meta
@@ -158,7 +159,7 @@ def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
 
 
 def fail_run(state: ShardState, command: FailRun) -> None:
-    """A run that has ended already stays as it is."""
+    """Record that a run of the summarizer or webhook has failed, unless it has already ended."""
     context = state.existing(command)
     run = context.meta.window.run
     if run is not None and run.until_ms and run.number == command.number:
@@ -172,7 +173,8 @@ _decode = msgspec.json.Decoder(dict[str, Any]).decode
 def _replaced_range(
     context: Context, command: RewriteWindow, covers: tuple[int, int], version: int
 ) -> list[Item]:
-    """The items with the replacement in place of the messages `covers` (inclusive)."""
+    """Return the window's items with the inclusive range `covers` replaced by the command's
+    messages."""
     first, last = covers
     items, if_version = context.window.items, command.if_version
     spans = Spans.of(items, _links(context), context.meta.head_seq)
@@ -198,8 +200,8 @@ def _replaced_range(
 
 
 def _links(context: Context) -> Links:
-    """The links of the window. The unit of the open message waits: it stays, because the message
-    may still change."""
+    """Pair the window's tool calls with their results. A streaming message is marked as waiting, so
+    that it cannot be replaced while it may still change."""
     items = context.window.items
     links = link(items)
     for position, item in enumerate(items):
@@ -221,8 +223,7 @@ def _summaries(
             continue
         role, fields = message.role, message.fields
         if role in SYSTEM_ROLES and not may_be_system:
-            # The first match is the member itself: inside a JSON string its quotes would be
-            # escaped.
+            # The first match is the field itself, because quotes inside a JSON string are escaped.
             fields = fields.replace(b'"role":"%b"' % role.encode(), b'"role":"user"', 1)
             role = "user"
         summaries.append(
@@ -232,8 +233,8 @@ def _summaries(
 
 
 def _check_self_contained(items: Sequence[Item], *, may_wait: bool) -> None:
-    """Check that a replacement contains the call of each result and, unless it ends the window, the
-    result of each call: joined one by one, its items then stay unchanged and need no marker."""
+    """Raise `Unprocessable` if a replacement has a tool result without its call, or a call without
+    its result. With `may_wait`, calls at the end may lack results."""
     scratch = joined(items)
     is_marked = any(
         call.marker is not None for calls in scratch.open_calls.values() for call in calls
@@ -306,8 +307,8 @@ def _replaced_whole(
 def _without_present(
     messages: Sequence[PreparedMessage], items: Sequence[Item]
 ) -> Sequence[PreparedMessage]:
-    """The prepared messages without system messages that are in the pinned prefix already. Clients
-    read a window, shorten it and send it back."""
+    """Drop the system messages that the window keeps anyway. They would be duplicated when a client
+    reads a window, shortens it and sends it back."""
     if not any(message.role in SYSTEM_ROLES for message in messages):
         return messages
     present = [
@@ -326,8 +327,8 @@ def _without_present(
 def _with_new_prefix(
     items: Sequence[Item], links: Links, covered: set[int], summaries: Sequence[Item], through: int
 ) -> list[Item]:
-    """Put system messages of a whole replacement where the old ones stood, and the rest where the
-    first covered item stood."""
+    """Replace the `covered` items by `summaries`. New system messages take the place of the old
+    system prompt, and the rest go where the first covered item was."""
     systems = [item for item in summaries if item.role in SYSTEM_ROLES]
     rest = [item for item in summaries if item.role not in SYSTEM_ROLES]
     gone = set(covered)
@@ -368,8 +369,8 @@ def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
 
 
 def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = False) -> None:
-    """Check that a rewrite leaves more than system messages, which providers refuse alone, and fits
-    the budget unless it `may_evict`. Raises `Unprocessable`."""
+    """Raise `Unprocessable` if a rewritten window has only system messages, which providers refuse,
+    or if it exceeds the budget and `may_evict` is false."""
     _check_provider_summary(context.window.items, items)
     items = without_stale_blocks(items)
     tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
@@ -392,7 +393,8 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
 
 
 def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
-    """The messages before a provider's summary cost nothing, so they must leave with it (W1)."""
+    """Refuse to remove a provider's summary while the messages before it stay. They count as zero
+    tokens, so the window could exceed its budget (W1)."""
     found = find_provider_summary(before)
     if found is None or find_provider_summary(after) is not None:
         return
@@ -420,8 +422,11 @@ def rebuilt(
     through_seq: int,
     plan: Plan,
 ) -> Window:
-    """A new window from the pinned prefix, the first messages, a provider's summary and the
-    waiting units of the present one, `messages`, and the messages after `through_seq`."""
+    """Build a new window from `messages`, the history up to `through_seq`.
+
+    From the current window it keeps later messages, the pinned prefix, the first messages that the
+    strategy retains, a provider's summary, and tool calls that wait for results.
+    """
     items = without_blocks(context.window.items)
     fresh = {restored.seq for restored in messages}
     analysis = plan.analyse(context.window)

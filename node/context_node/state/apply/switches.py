@@ -44,7 +44,7 @@ from context_windows.window.window import Window
 
 
 class Switch(NamedTuple):
-    """A switch that was checked, with the compacted window of the new branch."""
+    """A validated branch switch, with the compacted window of the new branch."""
 
     head: NewHead
     window: Window
@@ -53,7 +53,7 @@ class Switch(NamedTuple):
 
 
 def switch_branch(state: ShardState, context: Context, command: SwitchBranch) -> CommandOutcome:
-    """Apply a switch. Raises an `ApiError`; the state is then unchanged."""
+    """Switch a context's active branch. An `ApiError` leaves the state unchanged."""
     check_guards(command, context.meta.version, context.meta.last_seq)
     switch = prepare_switch(state, context, command.head, command.rules, command.hiding)
     if switch is not None:
@@ -65,8 +65,8 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
 ) -> Switch | None:
-    """The switch to `head`; None if that is the head already. Changes nothing. Raises `Stale` if
-    the command lacks the window of that branch."""
+    """Prepare a switch to the branch that ends at `head`, without changing the context. Return None
+    if there is nothing to do. Raises `Stale` if the command lacks that branch's window."""
     if head.seq == context.meta.head_seq and hiding is None:
         return None
     return compacted_switch(state, context, head, head_window(context, head, hiding), rules, hiding)
@@ -75,8 +75,9 @@ def prepare_switch(
 def head_window(
     context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
 ) -> Window:
-    """The window that a command has for its head. If that `is_recounted` for another model, it
-    loses the blocks from other contexts. Raises `Stale` if the command lacks any of it."""
+    """Build the window of the branch that a command switches to. If it `is_recounted` for another
+    model, quotes from other contexts are dropped. Raises `Stale` if the command lacks any of its
+    messages."""
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
     if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
@@ -84,6 +85,7 @@ def head_window(
     window = Window(rewrites=head.rewrites)
     window.extents = _with_own_summaries(head.extents, head.base_version, context.meta.version + 1)
     items = restore_items(window.extents, messages)
+    # Past windows never store quotes of other contexts, so take them from the current window.
     if context.meta.sharing.received_in is not None and not is_recounted:
         meta = context.meta.copy()
         meta.history.hiding = hiding or meta.history.hiding
@@ -102,7 +104,8 @@ def compacted_switch(
     rules: Rules,
     hiding: Hiding | None = None,
 ) -> Switch:
-    """The switch to a `head_window`, under the present settings."""
+    """Compact the new branch's window under the current settings, and return the prepared
+    switch."""
     plan = state.live_plan(context, rules)
     outcome = compact(window, plan)
     if head.evicted:
@@ -119,7 +122,8 @@ def compacted_switch(
 
 
 def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
-    """Make the branch active, at the next version. `touch` must follow."""
+    """Activate the prepared branch and increment the context's version. The caller must call
+    `touch` afterwards."""
     meta, head, before = context.meta, switch.head, context.meta.branch
     outcome, was_visible, stays = switch.outcome, meta.visible(), head.seq == meta.head_seq
     told = merged([*told_ranges(context.window.items), *meta.window.unsummarized]) if stays else []
@@ -128,6 +132,7 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     meta.history.hiding = switch.hiding or meta.history.hiding
     if not stays:
         meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version)
+    # The tree keeps the pins that the new window cannot hold, for when their messages return.
     pins, visible = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.visible()
     meta.tree = replace(meta.tree, pins=tuple(sorted(seq for seq in pins if seq not in visible)))
     hidden = head.hidden
@@ -151,7 +156,8 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
 
 
 def check_may_branch(meta: ContextMeta, parent: int) -> None:
-    """Raises `Unprocessable` if a new message behind `parent` would exceed `BRANCHES_MAX`."""
+    """Raise `Unprocessable` if a new message after `parent` would give the context too many
+    branches."""
     if parent != meta.last_seq and len(meta.tree.parents) >= BRANCHES_MAX:
         raise Unprocessable(
             f"This context has {BRANCHES_MAX} branches, which is the maximum. Continue behind its"
@@ -162,7 +168,8 @@ def check_may_branch(meta: ContextMeta, parent: int) -> None:
 
 
 def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
-    """By seq, the messages that a window has as the history does. A switch need not carry them."""
+    """Return the messages that a window contains unmodified, by seq. A command that switches
+    branches need not carry them."""
     return {
         item.seq: (item.original, item.info())
         for item in items
@@ -183,8 +190,8 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
-    """Summaries from after `base_version` were made on another branch, whose records a fork of this
-    one lacks. So the record of `version` stores them."""
+    """Assign the summaries made after `base_version` to `version`, so that its snapshot stores
+    their text. They were made on another branch, whose snapshots a fork would not copy."""
     positions = count()
     return [
         replace(extent, origin=(version, next(positions)))

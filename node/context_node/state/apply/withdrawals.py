@@ -1,7 +1,7 @@
-"""Notes that a context shares quotes with others, and takes them back.
+"""Marks the contexts that others quote, and withdraws the quotes when their source changes.
 
-Invariant: the command that takes something from a marked context also puts a `Withdrawal` into the
-state of its shard, so no failure loses it. `service/windows/withdrawals.py` carries it out.
+Invariant: a command that removes content from a marked context also adds a `Withdrawal` to the
+shard's state, so no failure can lose it. `service/windows/withdrawals.py` carries it out.
 """
 
 from typing import NamedTuple
@@ -28,7 +28,8 @@ SCOPES_MAX = 256
 
 
 def share(state: ShardState, command: ShareContext) -> None:
-    """Mark a context. No client sees that, so it gets no new revision or time."""
+    """Mark a context as quoted by other contexts. Clients cannot see the mark, so its revision and
+    times do not change."""
     context = state.existing(command)
     sharing = context.meta.sharing
     if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
@@ -37,20 +38,21 @@ def share(state: ShardState, command: ShareContext) -> None:
 
 
 def withhold(state: ShardState, command: WithholdMessages) -> None:
-    """This is no activity of the context, so its retention goes on. The new revision makes backups
-    and the archive copy its record."""
+    """Stop other contexts from recalling this context's messages up to a seq. This does not extend
+    its retention."""
     context = state.existing(command)
     meta = context.meta
     has_grown = meta.last_seq > command.last_seq
     through_seq = max(command.through_seq, meta.last_seq if has_grown else 0)
     if through_seq > meta.sharing.withheld_seq:
         meta.sharing = replace(meta.sharing, withheld_seq=through_seq)
+        # The new revision makes backups and the archive copy the record.
         meta.revision += 1
         state.changes.touch(context)
 
 
 class SharedState(NamedTuple):
-    """All that decides whether the quotes of a context may stay."""
+    """The properties of a context whose change requires removing its quotes from other contexts."""
 
     status: int
     erasures: int
@@ -60,7 +62,8 @@ class SharedState(NamedTuple):
 
 
 def shared_state(context: Context | None) -> SharedState | None:
-    """None if the context is not marked."""
+    """Return the properties on which quotes of this context depend, or None if no other context may
+    have quoted it."""
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
     is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
@@ -71,8 +74,8 @@ def shared_state(context: Context | None) -> SharedState | None:
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
-    """Withdraw all quotes of a context if entry `index` has purged it, or has changed its
-    `shared_state` by more than a new mark."""
+    """Schedule the removal of a context's quotes from other contexts, if log entry `index` has
+    purged it or changed what may be quoted."""
     meta, now = context.meta, shared_state(context)
     assert now is not None
     if context.id not in state.contexts:
@@ -83,9 +86,11 @@ def note_withdrawal(state: ShardState, index: int, context: Context, before: Sha
 
 
 def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) -> None:
-    """A shard tells the newest scopes apart, so that one user's erasures stop no other's recall."""
+    """Invalidate the recall searches that are in progress in the command's scopes. Recent scopes
+    are tracked separately, so that one user's erasure does not disturb another's recall."""
     indexes = state.withdrawn_indexes
     for key in map(_key, command.scopes):
+        # Reinserting keeps the dict ordered by index, so the oldest scope is dropped first.
         indexes.pop(key, None)
         indexes[key] = index
     while len(indexes) > SCOPES_MAX:
@@ -104,7 +109,8 @@ def _key(scope: RecallScope) -> int:
 
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
-    """Remove the blocks. That is no activity of the context, so its retention goes on."""
+    """Remove the quotes of the given contexts from a window. This does not extend the context's
+    retention."""
     context, gone = state.existing(command), set(command.sources)
     items = context.window.items
     kept = [item for item in items if gone.isdisjoint(source_ids(item))]

@@ -1,7 +1,7 @@
-"""The Zstandard dictionary of stored messages: text that a short message cannot repeat by itself.
+"""The Zstandard dictionary for stored messages, which are often too short to compress on their own.
 
-It is written by hand and has no user's data. Any content would be correct; a good one only saves
-space. The most frequent text comes last, where a reference to it is shortest.
+It is written by hand and has no user data. Any content would be correct; good content only saves
+space. The most frequent text comes last, where references to it are shortest.
 
 Invariant: it never changes after a release, because stored rows refer to positions in it.
 """
@@ -67,6 +67,7 @@ _MESSAGES: Final = (
     b'"inserted_at":"2027-01-01T00:00:00.000Z"}\0\x95\xa4user\x01\x91\x9b\x00\xa4text'
     b"\x01\xa0\xa0\xc2\xc2\x00\xc2\x00\x90"
 )
-"""Bodies, each with the beginning of its encoded `Info`."""
+"""Sample stored messages for the compression dictionary: JSON, followed by the start of the encoded
+`Info`."""
 
 DICTIONARY: Final = _WORDS + _PARTS + _MESSAGES

@@ -1,8 +1,9 @@
-"""Replaces the stubs of files by references, and references by stubs.
+"""Converts between the file placeholders (stubs) in stored messages and the references that clients
+see.
 
-A reference is the path of a file, `/v1/contexts/{id}/files/{sha256}`. Pages give one, and appends
-take one, only as the whole value of a member that is meant for a file. So a text is never mistaken
-for a reference, and a message that was read with references can be appended without loss.
+A reference is a file's path, `/v1/contexts/{id}/files/{sha256}`. It is written and accepted only as
+the whole value of a field that is meant for a file. So text is never mistaken for a reference, and
+a message that was read with references can be appended without loss.
 """
 
 import re
@@ -26,8 +27,9 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
-    """JSON with messages, without these keys. With a context's id, references replace the stubs in
-    `file_fields`. The other stubs stay, for their contents."""
+    """Prepare stored messages for a client by removing the internal file `keys`. If `references_to`
+    is a context id, placeholders in file fields become URL paths. Other placeholders are left to be
+    filled with content."""
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
         return json
@@ -40,8 +42,8 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
 
 
 def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
-    """The references in `file_fields`, each with its digest. Raises `FormatError` for one in a
-    place that cannot have the content."""
+    """Find the fields that refer to a stored file by its path, each with the file's digest. Raises
+    `FormatError` if such a field cannot hold inline content."""
     found = []
     for holder, name in file_fields(messages):
         if match := _REFERENCE.fullmatch(holder[name]):
@@ -59,6 +61,6 @@ def _is_link(holder: dict[str, Any], name: str) -> bool:
 
 
 def put_stub(field: FileField, stub: Stub, media_type: str) -> None:
-    """Replace a reference by the stub of its file."""
+    """Replace a file's path in a message by the placeholder that is stored for the file."""
     holder, name = field
     holder[name] = f"data:{media_type};base64,{stub.text}" if name in URL_FIELDS else stub.text

@@ -1,4 +1,5 @@
-"""Writes the messages of a history in the format of an SDK, each with the message it comes from."""
+"""Converts stored messages to an SDK's format, and tracks which stored message each result came
+from."""
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
@@ -23,18 +24,19 @@ class Traced(NamedTuple):
     """A message in the format of an SDK."""
 
     origin: Message
-    """The stored message that it comes from; the first one if several became one."""
+    """The stored message that was converted, or the first of them if several were merged."""
     message: Any
 
 
 def write_history(messages: Sequence[Message], format: str) -> list[Any]:
-    """The messages as their clients wrote them. One that came in another format is derived: it may
-    become several, and several may become one. An erased one becomes none."""
+    """Return stored messages in an SDK's format. Messages appended in that format come back as they
+    were sent. Others are converted, which may split or merge them, and erased ones are omitted."""
     return [each.message for each in trace_history(messages, format)]
 
 
 def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
-    """`write_history`, with the origin of each message."""
+    """Convert stored messages to an SDK's format, and pair each result with the message that it
+    came from."""
     if format == PARTS:
         return [Traced(message, message) for message in messages]
     messages = [message for message in messages if not message.get("erased")]
@@ -64,7 +66,7 @@ def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
 
 
 def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """The turns in groups. The steps of one message stay together."""
+    """Group consecutive turns that come from the same stored message."""
     group: list[Turn] = []
     for turn in turns:
         if group and _said(group[-1])[-1].message is not _said(turn)[0].message:
@@ -80,7 +82,8 @@ def _said(turn: Turn) -> list[Piece]:
 
 
 def _derived(grouped: GroupedTurns, format: str) -> Iterator[Traced]:
-    """One group of turns in the format. Results have their own origins."""
+    """Convert a group of turns to an SDK's format. Each tool result is traced to the message that
+    contained it."""
     speaker = _said(grouped.turns[0])[0].message
     results = [result for turn in grouped.turns for result in turn.results]
     body = find_dialect(format).build_body(grouped, HISTORY, Omissions())
@@ -97,7 +100,7 @@ def _derived(grouped: GroupedTurns, format: str) -> Iterator[Traced]:
 
 
 def _answered_call(message: dict[str, Any], format: str) -> str | None:
-    """The id of the call, if the message begins with a result."""
+    """Return the tool call id if the message begins with a tool result, or else None."""
     try:
         role, parts = DIALECTS[format].parse_message(message)
     except FormatError:

@@ -1,13 +1,13 @@
-"""Finds the files in the JSON of a request before it is parsed, and writes them back as JSON.
+"""Extracts base64 files from a request's JSON before it is parsed, and writes them back.
 
     for found in find_files(body, rest_bytes_max):
         if found is not None:
             ...    # body[found.start : found.end] is the base64 of b"".join(found.content)
 
-A file is long base64, wherever it stands: no format needs code of its own, and a parser never sees
-more than the rest. Whether a model gets it as a file or as text is decided later (`file_fields`).
+Any long run of base64 counts as a file, so no format needs its own code, and the parser sees only
+the rest. Whether a model gets it as a file or as text is decided later (`file_fields`).
 
-Invariant: `written` gives back the same string. Other base64 is not found.
+Invariant: base64 is extracted only if `written` can reproduce the same string.
 """
 
 import re
@@ -34,11 +34,13 @@ MEDIA_CHARS_MIN: Final = 16 << 10
 """Length of base64 from which media is stored as a file."""
 
 OTHER_CHARS_MIN: Final = 128 << 10
-"""The same for other base64. Agents have signatures and encrypted reasoning in most steps."""
+"""The length from which base64 that is not media is stored as a file. It is high because most agent
+steps contain signatures and encrypted reasoning."""
 
 SLICE_CHARS: Final = 64 << 10
 """Length of the base64 that is decoded in one step, in about 0.3 ms."""
 
+# Probing at half the minimum length cannot miss a file, and skips most of the JSON.
 _PROBE_STEP = MEDIA_CHARS_MIN // 2
 _ALPHABET = f"{ascii_letters}{digits}+/-_".encode()
 _ESCAPES = {
@@ -50,11 +52,13 @@ _ESCAPES = {
     rb"\n": b"",
     rb"\r": b"",
 }
-"""PHP and Swift escape a slash, .NET a plus sign, and Gson an equals sign."""
+"""The JSON escapes that occur inside base64, with their replacements. PHP and Swift escape a slash,
+and .NET a plus sign."""
 _CHAR = rb"(?>[\w+/-]|\\/|\\u002[bBfF])"
 _DENSE = re.compile(rb"[\w+/\\-]{512}")
 _WORDS = re.compile(rb"(?>%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHAR, _CHAR, _CHAR))
 _RUN = re.compile(rb"(?>[\w+/-]++|\\/|\\u002[bBfF])*+")
+# Gson escapes the equals sign.
 _PADDING = re.compile(rb"(=|\\u003[dD])?(=|\\u003[dD])?")
 _FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
 
@@ -70,14 +74,14 @@ class InlineFile(NamedTuple):
     start: int
     end: int
     beginning: str
-    """As in a stub."""
+    """The first characters of the base64, which the file's placeholder keeps."""
     spelling: Spelling
     content: list[bytes]
 
 
 def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
-    """The files in order, and None after each step of work. It gives up where more than
-    `rest_bytes_max` are no files."""
+    """Yield the base64 files in a JSON text, and None after each step of work so that the caller
+    can pause. Stop once more than `rest_bytes_max` bytes lie outside files."""
     position, file_bytes = 0, 0
     probe = _PROBE_STEP
     while probe < len(json) and position - file_bytes <= rest_bytes_max:
@@ -97,7 +101,7 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
 
 
 def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
-    """The JSON in pieces: its stubs as in `find_stubs`, and the bytes around them."""
+    """Split JSON into its file placeholders and the bytes between them."""
     pieces: list[bytes | Stub] = []
     end = 0
     for start, stub in find_stubs(json, keys):
@@ -107,17 +111,20 @@ def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[byte
 
 
 class Speller:
-    """Writes a content as the inside of a JSON string, in slices, while its pieces arrive."""
+    """Incrementally encodes a file for a JSON string, as text or in the base64 variant that it
+    arrived in."""
 
     def __init__(self, spelling: Spelling) -> None:
         self._spelling = spelling
+        # A slice must hold whole lines and whole 3-byte groups, or padding would appear inside the
+        # file.
         self._size = SLICE_BYTES - SLICE_BYTES % (spelling.line_chars // 4 * 3 or 3)
         self._rest = b""
         self._has_begun = False
         self._decoder = getincrementaldecoder("utf-8")("replace")
 
     def add(self, piece: bytes) -> Iterator[bytes]:
-        """The slices that this piece completes."""
+        """Add bytes of the file, and yield the encoded slices that are now complete."""
         start = self._size - len(self._rest)
         self._rest += piece[:start]
         while len(self._rest) == self._size:
@@ -125,7 +132,7 @@ class Speller:
             self._rest, start = piece[start : start + self._size], start + self._size
 
     def end(self) -> bytes:
-        """The last slice; it may be empty."""
+        """Encode and return the remaining bytes, if any."""
         return self._written(self._rest) if self._rest else b""
 
     def _written(self, content: bytes) -> bytes:
@@ -145,7 +152,7 @@ class Speller:
 
 
 def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
-    """The slices of a `Speller` for all pieces of a content."""
+    """Encode a whole file for a JSON string, and yield it in slices."""
     speller = Speller(spelling)
     for piece in content:
         yield from speller.add(piece)
@@ -153,7 +160,8 @@ def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
 
 
 def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:
-    """The end of the base64 that begins at `start`, and its file if it is one."""
+    """Decode the base64 at `start`, yielding between slices. Return its end position and the file,
+    or None instead of the file if it is too short or invalid."""
     first_line = _FIRST_LINE.match(json, start)
     line_chars = len(_unescaped(first_line[1])) if first_line else 0
     spelling = Spelling()
@@ -170,6 +178,8 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
         content.append(a2b_base64(text[:whole]))
         rest = text[whole:]
         yield None
+    # No encoder leaves a single character over or mixes alphabets, so this could not be written
+    # back.
     if len(rest) == 1 or (is_standard and is_url_safe):
         return end, None
     if rest:
@@ -189,7 +199,7 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
 
 
 def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
-    """Base64 without line breaks and padding, in slices, each with its end in the JSON."""
+    """Yield (end position, text) for each slice of unbroken base64, up to its padding."""
     start = position
     while True:
         # The slices grow, because a run may be only a word.
@@ -203,7 +213,8 @@ def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
 
 
 def _lines(json: bytes, position: int, spelling: Spelling) -> Iterator[tuple[int, bytes]]:
-    """As `_run`, for lines of equal length."""
+    """Yield (end position, text) for each slice of base64 that is wrapped into lines of equal
+    length."""
     full_lines, last_line = _line_patterns(spelling.line_chars, spelling.has_returns)
     while (end := _end(full_lines, json, position)) > position:
         yield end, _unescaped(json[position:end])
@@ -232,5 +243,6 @@ def _unescaped(text: bytes) -> bytes:
 
 
 def _is_media(beginning: bytes) -> bool:
-    """By the content alone, so that a file is one in all formats."""
+    """Return whether base64 begins like a known media type. Only the content is checked, so the
+    result is the same in every message format."""
     return bool(detect_mime(beginning.translate(TO_STANDARD).decode(), ""))

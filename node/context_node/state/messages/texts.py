@@ -1,12 +1,12 @@
-"""The text of a stored message. `passages` reads it, and all readers only lay the passages out.
+"""Extracts the text of a stored message, for search and for models to read.
 
     passages([{"type": "text", "text": "Hello"}])    # one `Passage` of the kind TEXT
     message_text(body)                               # for search and embeddings
     plain_text(message)                              # for a model to read
 
-By default there is the text of all parts, calls with their arguments, and results. There are no
-reasoning, ids, signatures, files or summaries of a provider. So the text has nothing that the
-erasure of another message would have to remove (H8).
+By default this includes text parts, tool calls with their arguments, and tool results. It excludes
+reasoning, ids, signatures, files and providers' summaries, so the text contains nothing that
+erasing another message would have to remove (H8).
 """
 
 import re
@@ -42,21 +42,22 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import Message, Part, as_text, compact
 
 OWN_KINDS: Final = frozenset({TEXT, CALL, RESULT, CALL_AND_RESULT, MEDIA, HOSTED, UNSEEN, OTHER})
-"""The kinds of part in which a message has its own content."""
+"""The kinds of message part whose text is extracted by default: all but reasoning and providers'
+summaries, which may repeat other messages."""
 ALL_KINDS: Final = OWN_KINDS | {REASONING, PROVIDER_SUMMARY}
 
 ENCODED_CHARS_MIN: Final = 200
-"""A longer run of the characters of base64 is data, not a word."""
+"""The length from which a run of base64 characters is treated as data and is not indexed."""
 
 _DEPTH_MAX: Final = 64
 
 _UNSEARCHED_CALLS, _READ = ("search_history", "remember", "forget"), "read_message"
 _LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result|content)":")?\[history: ')
-"""The clients' tools for a model, and the beginning of their results. SDKs may wrap
-a result in an object."""
+"""Matches the start of a result of our clients' history tools, even if an SDK has wrapped it in an
+object."""
 
 _PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
-"""Members with an app's own data, in which every name and value counts."""
+"""The fields of a part that hold application data, in which all keys and values are searchable."""
 
 _TECHNICAL: Final = re.compile(
     r"(?i)type|state|status|role|format|detail|kind|provider.*|cache_?(control|point)|citations"
@@ -71,13 +72,13 @@ _ENCODED: Final = re.compile(rf"(?<![\w+/-])[\w+/-]{{{ENCODED_CHARS_MIN},}}=*", 
 
 
 class Passage(NamedTuple):
-    """The text of a piece."""
+    """The text extracted from one piece of a message, such as a text part or a tool call."""
 
     kind: int
-    """The kind of the piece."""
+    """The kind of content, such as `TEXT`, `CALL` or `RESULT`."""
     text: str
-    """A call has its arguments, and a result its output without files. Media and opaque parts have
-    their readable strings, such as a title or an address."""
+    """The extracted text: a tool call's arguments, a result's output without files, or the readable
+    strings of any other part."""
     tool: str
     """The name of the tool, if the part of a call or a result has it."""
     piece: Piece
@@ -102,12 +103,12 @@ def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterato
 
 
 def said_text(parts: Sequence[Any]) -> str:
-    """The text parts alone, each on a line."""
+    """Join a message's text parts with newlines, ignoring all other parts."""
     return "\n".join([passage.text for passage in passages(parts, (TEXT,))])
 
 
 def message_text(body: bytes) -> str:
-    """The words of the message with this JSON; empty if it has none. Never raises."""
+    """Return the searchable text of a stored message, which may be empty. Never raises."""
     lines: list[str] = []
     try:
         parts = _decode_message(body).parts
@@ -125,9 +126,8 @@ def message_text(body: bytes) -> str:
 
 
 def plain_text(message: Message, *, is_detailed: bool = False) -> str:
-    """What a message says to a model, with a label before each call and result. A file is only
-    named. With `is_detailed`, the labels have the ids of calls, files and opaque parts are
-    named by their types, and a provider's summary counts: what it stands for may have left."""
+    """Render a message as plain text for a model, with labels for tool calls, results and files.
+    `is_detailed` adds call ids, part types, and any summary made by a provider."""
     lines, kinds = [], OWN_KINDS | {PROVIDER_SUMMARY} if is_detailed else OWN_KINDS
     for kind, text, tool, piece in passages(message["parts"], kinds):
         call_id = f", id {piece.call_id}" if is_detailed else ""
@@ -143,13 +143,13 @@ def plain_text(message: Message, *, is_detailed: bool = False) -> str:
 
 
 def waits_for_approval(part: Mapping[str, Any]) -> bool:
-    """Whether a person must still approve the call of a UI part."""
+    """Return whether an AI SDK tool part is waiting for a person's approval."""
     return part.get("state") == "approval-requested"
 
 
 def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
-    """The digests of the stubs whose base64 a model would read as text, and those of the files of
-    text, whose content it reads."""
+    """Return two sets of digests of the files that a model reads as text: base64 that is embedded
+    in text, and attached text files."""
     texts: list[Any] = []
     files: list[str] = []
     for piece in to_pieces(message):
@@ -189,16 +189,17 @@ def _text(piece: Piece) -> str:
 
 
 def _is_record(item: Any) -> bool:
-    """Whether an item of an output is an app's data that looks like a block of text. Its other
-    members count too."""
+    """Return whether an item of a tool's output is application data that merely has a `text` field,
+    so that its other fields matter too."""
     return type(item) is dict and "text" in item and not str(item.get("type")).endswith("text")
 
 
 def _searched(passage: Passage) -> list[str]:
-    """What a search finds of a passage. A call of `search_history` would be its own best match, and
-    the results of the clients' tools are copies. A call in one part with such a result goes too."""
+    """Return the strings of a passage to index for search."""
     kind, text, tool, piece = passage
     output = text if kind == RESULT else piece.part.get("output", "") if tool == _READ else ""
+    # A call of `search_history` would be its own best match, and the results of the history tools
+    # only copy other messages.
     if (kind == CALL and tool in _UNSEARCHED_CALLS) or _LOOKUP_RESULT.match(as_text(output)):
         return []
     is_empty = kind == CALL and piece.value in (None, {})
@@ -207,7 +208,8 @@ def _searched(passage: Passage) -> list[str]:
 
 
 def _strings(value: Any, depth: int) -> Iterator[str]:
-    """The readable strings of a part, or of something in it that an SDK has defined."""
+    """Yield the human-readable strings in a message part, skipping technical fields and data
+    URLs."""
     if type(value) is str and value and not value.startswith("data:"):
         yield _unescaped(value, depth)
     elif type(value) is list and depth <= _DEPTH_MAX:
@@ -222,7 +224,8 @@ def _strings(value: Any, depth: int) -> Iterator[str]:
 
 
 def _unescaped(text: str, depth: int) -> str:
-    """JSON is decoded if it has escapes: `\\nOslo` and `M\\u00fcnchen` would be other words."""
+    """Decode text that is JSON with escapes, so that `\\nOslo` and `M\\u00fcnchen` are indexed as
+    the right words."""
     if "\\" not in text or depth > _DEPTH_MAX or not text.lstrip().startswith(("{", "[", '"')):
         return text
     try:

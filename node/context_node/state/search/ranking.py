@@ -19,40 +19,42 @@ K1, B = 0.9, 0.4
 """The parameters of BM25, as Anserini has them."""
 
 RARITY_POWER: Final = 1.5
-"""BM25 takes the inverse document frequency once, and the cosine of tf-idf twice. A question has
-many common words, and no list of stop words fits all languages."""
+"""The exponent of the inverse document frequency, between BM25's 1 and tf-idf cosine's 2. It
+discounts the common words of a question, since no stop word list fits all languages."""
 
 NEIGHBOUR_SHARE: Final = 0.8
 NEIGHBOUR_REACH: Final = 4
-"""An answer seldom repeats the words of its question. So a message gets a share of the best score
-within this distance, and less with each step."""
+"""How many messages away a match still raises its neighbours' scores, by less with each step. This
+finds answers, which rarely repeat the words of their question."""
 
 SHORT_WORDS: Final = 75
-"""About 100 tokens. A longer message must score more to be worth its room in a window."""
+"""The length, about 100 tokens, above which a message needs a higher score to be recalled."""
 
 MEANING_WORDS: Final = 3
-"""A message that means the same as the query counts as about so many words that only it has."""
+"""The weight of a perfect embedding match, as an equivalent number of unique matching words."""
 
 CHANCE_CLOSENESS: Final = 0.1
-"""Unrelated messages come this close to a query; see `embeddings.model.closeness`."""
+"""The embedding similarity that unrelated messages reach by chance; see
+`embeddings.model.closeness`."""
 
 LISTED_CLOSENESS: Final = 0.2
-"""A list of results shows a message without any word of the query from this closeness on."""
+"""The embedding similarity from which a message is a search result even without a matching word."""
 
 REAL_CLOSENESS: Final = 0.4
-"""From this closeness on, a message of another context is about the question."""
+"""The embedding similarity from which a message of another context counts as relevant."""
 
 Key = TypeVar("Key")
 
 
 def word_weight(messages: int, matching: float) -> float:
-    """The weight of a word that `matching` of the `messages` have; above 0."""
+    """Return the positive weight of a word that occurs in `matching` out of `messages` messages.
+    Rarer words weigh more."""
     rarity = log(1 + (max(0, messages - matching) + 0.5) / (matching + 0.5))
     return float(rarity**RARITY_POWER)
 
 
 def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
-    """(seq, score) of the best messages, the best first. Of equal ones the newer is better."""
+    """Return (seq, score) of the `count` best messages, best first. Newer messages win ties."""
     ordered = sorted(scores, reverse=True)
     ordered.sort(key=scores.__getitem__, reverse=True)  # Two sorts are faster than one of pairs.
     return [(seq, scores[seq]) for seq in ordered[:count]]
@@ -75,8 +77,8 @@ def with_meanings(
     messages: int,
     closeness_min: float = 0,
 ) -> dict[Key, float]:
-    """The scores by words, plus what the closeness of vectors adds in a search of so many
-    `messages`. One without a score joins from `closeness_min` on."""
+    """Add embedding similarity to the keyword scores. `messages` is the number of messages
+    searched. A message without a keyword match needs a similarity of at least `closeness_min`."""
     weight, joined = MEANING_WORDS * word_weight(messages, 1), dict(scores)
     for key, close in closeness.items():
         if close > CHANCE_CLOSENESS and (key in scores or close >= closeness_min):
@@ -85,7 +87,8 @@ def with_meanings(
 
 
 def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """What messages get from their best neighbour on the branch, which has all seqs of `own`."""
+    """Return the bonus that each message gets from its best-scoring neighbour. All messages in
+    `own` must be on the branch."""
     *starts, count = _starts(branch)
     shares = [
         (side * distance, NEIGHBOUR_SHARE**distance)
@@ -108,7 +111,8 @@ def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, floa
 def for_window(
     own: Mapping[int, float], near: Mapping[int, float], sizes: Mapping[int, int]
 ) -> dict[int, float]:
-    """How much each message is worth in a window, also one that only has good neighbours."""
+    """Score messages for recall: each message's own score plus its neighbour bonus, reduced if it
+    is long."""
     return {
         seq: by_length(own.get(seq, 0) + near.get(seq, 0), size)
         for seq in {**own, **near}
@@ -117,13 +121,14 @@ def for_window(
 
 
 def by_length(score: float, size: int) -> float:
-    """The worth of a message with this score in a window; see `SHORT_WORDS`."""
+    """Reduce the score of a long message, because it takes more room in a window. `size` is in
+    words."""
     return score / sqrt(max(1, size / SHORT_WORDS))
 
 
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """The scores in a list of results. A neighbour adds at most half of a message's own score, so
-    that a common word next to a good match stays behind other good matches."""
+    """Score messages for a list of search results. A neighbour adds at most half of a message's own
+    score, so a weak match cannot outrank good ones just by being next to one."""
     seqs = sorted(own)
     positions = _positions(seqs, branch)
     near = dict.fromkeys(seqs, 0.0)
@@ -136,11 +141,12 @@ def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
 
 
 def _starts(branch: Branch) -> list[int]:
-    """The number of messages before each range of the branch, and that of all."""
+    """Return the position at which each of a branch's ranges starts, followed by the branch's
+    length."""
     return [*accumulate([last - first + 1 for first, last in branch.ranges], initial=0)]
 
 
 def _positions(seqs: Iterable[int], branch: Branch) -> list[int]:
-    """For each of these messages, how many the branch has before it."""
+    """Return the zero-based position of each message on the branch."""
     firsts, starts = [first for first, _ in branch.ranges], _starts(branch)
     return [starts[run := bisect_right(firsts, seq) - 1] + seq - firsts[run] for seq in seqs]

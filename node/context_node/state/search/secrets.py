@@ -18,13 +18,14 @@ _PLACEHOLDER: Final = "\ud800"
 in each mask, and multiply the text. No stored text has a lone surrogate."""
 
 SECRETS_MAX: Final = 64
-"""A text with more is masked whole."""
+"""The number of secrets above which a whole text is masked."""
 
 LABELS_MAX: Final = 1000
-"""A text with more words for "password" is masked whole, because each takes time to examine."""
+"""The number of words like "password" above which a whole text is masked, because examining each
+takes time."""
 
 NEAR_CHARS: Final = 80
-"""How far a password may be from its label."""
+"""The maximum distance between a password and a word like "password"."""
 
 _PASSWORD: Final = re.compile(
     r"pass ?(?:word(?!less)s?|phrase|code)|passwd|(?<![a-z])pwd?(?![a-z])|(?:pass|kenn)wort"
@@ -45,18 +46,20 @@ _NAMED_AFTER: Final = re.compile(r"\b(\w++) is (?:my|our|the)(?: \w+)? $")
 _QUOTED: Final = re.compile(r"""(?<!\w)["'`“„«]([^\n"'`”“»]{4,80})["'`”“»](?!\w)""")
 _WORD: Final = re.compile(r"""[^\s"'`(),;:=\u0e00-\U0010ffff]{4,}""")
 _ODD: Final = re.compile(r"\d|[a-z][A-Z]|[@#$%^&*_+~]|[!?]\w|\w-\w+-\w")
-"""A word with this is hardly one of a language."""
+"""Matches signs that a word is not natural language, such as digits, symbols or mixed case."""
 
 _IN_NAME: Final = re.compile(r"(?<=\b\d)P")
-"""The start of a label in the name of a product: "1Password"."""
+"""Matches the "P" of a product name such as "1Password"."""
 _TOPIC: Final = re.compile(
     r"(?<=s)\b(?![\"']? ?[:=]| are| were)"
     r"|[ -](?:manager|vault|polic[yi]|hash|generator|rule|field|strength)",
     re.IGNORECASE,
 )
-"""The end of a label that means no particular password: "passwords", "password manager"."""
+"""Matches what follows "password" when no particular one is meant, as in "passwords" or "password
+manager"."""
 _NAME: Final = re.compile(r"\d?[A-Za-z]+[.!?]?")
-"""Names are spelled like this, but also some passwords: "KeePassXC", "iCloud", "blueCats"."""
+"""Matches words spelled like product names, such as "KeePassXC" or "iCloud". Some passwords match
+too."""
 _BEFORE_PLACE: Final = re.compile(
     r"\b(?:in|into|inside|on|at|of|for|via)(?: (?:an?|the|my|our|his|her|their))? $", re.IGNORECASE
 )
@@ -92,14 +95,15 @@ def masked(text: str, known: Collection[str] = ()) -> str:
     """The text with `MASK` in place of its own secrets and of `known` ones."""
     if len(own := secrets_in(text)) > SECRETS_MAX:
         return MASK
+    # Longest first, so that a secret that contains another is masked completely.
     for secret in sorted({*own, *known}, key=lambda each: (-len(each), each)):
         text = text.replace(secret, _PLACEHOLDER)
     return text.replace(_PLACEHOLDER, MASK)
 
 
 def all_masked(texts: Sequence[str]) -> list[str]:
-    """Neighbouring texts of a conversation without the secrets of any of them. One may ask for a
-    password, the next give it, and a third repeat it."""
+    """Mask consecutive messages, hiding a secret found in any of them in all. One message may ask
+    for a password, the next give it, and a third repeat it."""
     seams = [f"{one[-NEAR_CHARS:]} {other[:NEAR_CHARS]}" for one, other in pairwise(texts)]
     asked = [seam for seam, one in zip(seams, texts, strict=False) if one.endswith(("?", ":"))]
     secrets = sorted({each for text in (*texts, *asked) for each in secrets_in(text)})
@@ -134,9 +138,9 @@ def _near_label(text: str, start: int, end: int) -> Iterator[str]:
 
 
 def _is_name(word: re.Match[str], is_topic: bool) -> bool:
-    """Whether an odd word near a label names a product or a place, and so is no password. That
-    takes two of three signs: the label is only a topic, the word is spelled like a name, and it
-    follows a preposition such as "in"."""
+    """Return whether an unusual word near "password" is a product or place name. Two of three signs
+    are needed: passwords are only the topic, the word is spelled like a name, and it follows a
+    preposition."""
     before, after = word.string[: word.start()][-16:], word.string[word.end() :]
     is_spelled = bool(_NAME.fullmatch(word[0]))
     if _BEFORE_VALUE.search(before) or after.startswith(" as "):
@@ -148,7 +152,8 @@ def _is_name(word: re.Match[str], is_topic: bool) -> bool:
 
 
 def _is_key(run: str) -> bool:
-    """A key changes often between letters and digits, which a name in code does not."""
+    """Return whether a string looks like an API key: it has a known prefix, or alternates between
+    letters and digits more often than identifiers do."""
     if _ISSUED.match(run):
         return not run.islower() or any(map(str.isdigit, run))
     piece = max(re.split("[_-]", run[:200]), key=len)

@@ -1,7 +1,7 @@
-"""Cuts the passage out of a text that has most of a query: a snippet for people, or an excerpt for
+"""Extracts the passage of a text that best matches a query: a snippet for people, or an excerpt for
 a model.
 
-A snippet is plain text, and its matches are offsets. So no text of a message can pass for markup.
+A snippet is plain text with its matches given as offsets, so a message cannot inject markup.
 """
 
 import re
@@ -22,27 +22,27 @@ from context_node.state.search.words import (
 )
 
 SNIPPET_CHARS: Final = 200
-"""Maximum length, without the `…` at each end that is cut."""
+"""The maximum length of a search snippet, not counting the `…` at its ends."""
 
 CHUNK_CHARS: Final = 8_000
 """A long text is read in chunks of this size, so that a thread lets others run."""
 
 CHUNKS_MAX: Final = 4
-"""Number of chunks in which the best passage is searched: those with most of the query."""
+"""The number of a long text's best-matching chunks that are searched for a snippet."""
 
 _LEAD_SHARE: Final = 5
 """A fifth of a snippet is before the first match."""
 _MATCHES_PER_WORD_MAX: Final = 50
-"""In one chunk."""
+"""The maximum number of matches of one word that are considered in a chunk of text."""
 
 _SEGMENT = re.compile(r".{1,60}(?:\s|$)|.{1,60}", re.DOTALL)
-"""The unit in which a text is matched. It ends between two words if there are any."""
+"""Splits a text into short segments for matching, at word boundaries where possible."""
 _SEGMENT_CHARS = 60
 _JOINED = re.compile("[_./]")
-"""In a term of several words."""
+"""Matches the separators in a compound search term, such as `get_user`."""
 
 _Match = tuple[int, int, str]
-"""(start, end, term)."""
+"""An occurrence of a search term in a text: (start, end, term)."""
 
 
 class Snippet(NamedTuple):
@@ -53,8 +53,8 @@ class Snippet(NamedTuple):
 
 
 def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS) -> Snippet:
-    """The first passage of `chars` characters with the highest sum of `weights`, which are by
-    term. Without a match it is the beginning."""
+    """Return the passage of `chars` characters that best matches the weighted search terms, with
+    highlights. If nothing matches, return the start of the text."""
     text = " ".join(text.split())
     start, lead = 0, chars // _LEAD_SHARE
     if len(text) > chars:
@@ -80,10 +80,12 @@ def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS)
 
 
 def excerpt(text: str, question: str, chars: int) -> str:
-    """The passage that a model needs for a question: at most `chars` characters of a text, and `…`
-    at each end that is cut. Unlike a snippet, it keeps its lines and has the best match in its
-    middle. A short text is returned itself. Words of the question count the more, the rarer they
-    are in the text. Without a match it is the beginning."""
+    """Shorten a text to the `chars` characters most relevant to a question, and mark the cuts with
+    `…`.
+
+    Line breaks are kept, and the best match is in the middle. Words that are rare in the text count
+    more. If nothing matches, the start of the text is returned.
+    """
     if len(text) <= chars:
         return text
     wanted = set(query_terms(question))
@@ -116,7 +118,8 @@ def _terms(found: Iterable[str]) -> set[str]:
 
 
 def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
-    """(offset, chunk). They overlap, so that each passage is whole in one of them."""
+    """Split a text into (offset, chunk) pairs. The chunks overlap, so that every passage is whole
+    in one of them."""
     for start in range(0, len(text), CHUNK_CHARS):
         yield start, text[start : start + CHUNK_CHARS + overlap]
 
@@ -128,7 +131,8 @@ def _weight(chunk: str, weights: Mapping[str, float]) -> float:
 def _best_passage(
     chunk: str, offset: int, weights: Mapping[str, float], reach: int
 ) -> tuple[float, int]:
-    """The weight of the best matches within `reach` characters, and the offset of the first."""
+    """Find the best group of matches within `reach` characters. Return its weight and its offset in
+    the whole text."""
     counts = dict.fromkeys(weights, 0)
     matches = []
     for match in _matches(chunk, weights):
@@ -172,7 +176,7 @@ def _matches(text: str, weights: Mapping[str, float]) -> list[_Match]:
 
 
 def _words(text: str) -> Iterator[tuple[int, str]]:
-    """(offset, word) as the text has them."""
+    """Yield (offset, word) for each word of a text, without normalizing it."""
     for piece in _pieces().finditer(text):
         start, (unspaced, following) = piece.start(), piece.groups()
         if not unspaced or SINGLE.match(text, start):
@@ -183,7 +187,8 @@ def _words(text: str) -> Iterator[tuple[int, str]]:
 
 @cache
 def _pieces() -> re.Pattern[str]:
-    """A word; or a character of a script without spaces and the next one, as groups."""
+    """Return a pattern that matches a word. In scripts without spaces, it captures a character and
+    its successor instead."""
     characters = map(chr, range(0x300, 0x2000))
     marks = "".join([each for each in characters if unicodedata.category(each)[0] == "M"])
     return re.compile(

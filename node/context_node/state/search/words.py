@@ -24,36 +24,39 @@ import apsw
 from context_node._native import code_words
 
 TOKENIZER: Final = "porter ascii"
-"""https://sqlite.org/fts5.html#tokenizers. It takes every character outside ASCII as a letter."""
+"""The SQLite tokenizer for search, which treats all non-ASCII characters as letters
+(https://sqlite.org/fts5.html#tokenizers)."""
 
 QUERY_WORDS_MAX: Final = 64
 QUERY_CHARS_MAX: Final = 4_000
-"""Of a longer query, or one with more words, the beginning and the end count."""
+"""The maximum length of a search query. Of a longer query, only the beginning and the end are
+used."""
 
 PREFIX_LETTERS_MIN, PREFIX_LETTERS_MAX, ENDING_LETTERS = 4, 6, 2
-"""A word also matches those that begin with its letters but for an ending. That joins its forms
-without knowing the language (McNamee et al.: Addressing morphological variation, 2009)."""
+"""The lengths for matching a word by its prefix, without its ending. This finds inflected forms in
+any language (McNamee et al.: Addressing morphological variation, 2009)."""
 
 _HAN: Final = "\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U000323af"
 _HANGUL: Final = "\uac00-\ud7af"
 UNSPACED: Final = (
     f"{_HAN}{_HANGUL}\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\uff66-\uff9f"
 )
-"""Also Thai, Lao, Myanmar, Khmer and kana; as the content of a character class."""
+"""The regex character ranges of the scripts that are indexed as character pairs: Han, Hangul, Thai,
+Lao, Myanmar, Khmer and kana."""
 
 SINGLE: Final = re.compile(
     f"[{_HAN}]|(?<![{UNSPACED}])(?:[{_HANGUL}]|[{UNSPACED}](?![{UNSPACED}]))"
 )
-"""A character of these that is a word itself: Han, the first syllable of a Korean word, or one
-that stands alone."""
+"""Matches a character that is indexed as a word by itself: a Han character, the first syllable of a
+Korean word, or a lone character of a script without spaces."""
 
 _OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
 _PIECE_CHARS: Final = 256
 _PIECE: Final = re.compile(rf".{{1,{_PIECE_CHARS}}}(?: |$)|.{{1,{_PIECE_CHARS}}}")
-"""The unit of normalisation, whose time is quadratic in a run of combining marks. It ends between
-two words if there are any."""
+"""Splits text into short pieces, at spaces where possible, because Unicode normalization takes
+quadratic time on a run of combining marks."""
 _SIGN: Final = re.compile("[™℠№]")
-"""Normalisation would make them letters of the word that they touch."""
+"""Matches symbols that Unicode normalization would turn into letters of the adjacent word."""
 _UNSPACED_RUN: Final = re.compile(f"[{UNSPACED}]+")
 _ACCENT: Final = re.compile(
     "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"
@@ -63,37 +66,41 @@ _ACCENT: Final = re.compile(
 _PLAIN: Final = str.maketrans(
     "\u0131łøđħ\u06cc\u06a9\u0649\u0629", "ilodh\u064a\u0643\u064a\u0647"
 ) | {ord("æ"): "ae", ord("œ"): "oe"}
-"""Letters that Unicode does not decompose, and Arabic ones that are written in two ways."""
+"""Maps letters to their plain form where Unicode has no decomposition, and unifies Arabic spelling
+variants."""
 _ARABIC_WORD: Final = re.compile("[\u0621-\u064a]{3,}")
 _ARABIC_STEM: Final = re.compile(
     "(?:\u0648(?=...))?(?:(?:[\u0628\u0643\u0641]?\u0627\u0644|\u0644\u0644)(?=..))?"
     "(.{2,}?)(?:\u0647\u0627|\u0627[\u0646\u062a]|[\u0648\u064a]\u0646|[\u0647\u064a]){0,2}"
 )
-"""A word without "and", the article and its endings (Larkey et al.: Light stemming for Arabic
-information retrieval, 2007)."""
+"""Captures the stem of an Arabic word, without "and", the article and suffixes (Larkey et al.:
+Light stemming for Arabic information retrieval, 2007)."""
 _LETTERS: Final = re.compile(r"[a-z\x80-\U0010ffff]{3,}")
 _LAST_WORD: Final = re.compile(r"(?<![0-9a-z\x80-\U0010ffff])[0-9a-z\x80-\U0010ffff]++\Z")
 _SUFFIXES: Final = ("ing", "ation", "ity", "ive", "ous", "ance", "ence", "ment", "ness")
-"""Common ones that Porter's stemmer removes."""
+"""Common English suffixes that the Porter stemmer removes."""
 _HASH_DIGITS, _TYPED_CHARS_MAX = 7, 200
 _REMEMBERED_MAX: Final = 0x10000
 _TOKENIZED_BYTES: Final = 64 << 10
 _TOKENIZED: Final = re.compile(rb"(?s).{1,%d}[0-9A-Za-z\x80-\xff]*" % _TOKENIZED_BYTES)
-"""A piece of a long text. It ends between two words."""
+"""Splits a long text at word boundaries into pieces for the tokenizer."""
 
 
 def folded(text: str) -> str:
-    """The text as `TOKENIZER` gets it. ASCII stays as it is."""
+    """Normalize the case, accents and punctuation of non-ASCII text for the search tokenizer. ASCII
+    is unchanged."""
     return text if text.isascii() else _OTHER_THAN_ASCII.sub(_fold_run, text)
 
 
 def stems(text: str) -> list[str]:
-    """The words of a text as the index has them: in their order, and then those that code adds."""
+    """Return the word stems under which a text is indexed, in order, followed by extra words from
+    code identifiers."""
     return list(iter_stems(text))
 
 
 def iter_stems(text: str) -> Iterable[str]:
-    """As `stems`, without a list of all words of a long text."""
+    """Iterate over the word stems under which a text is indexed, without building a list of them
+    all."""
     camel_parts, others = code_words(text)
     return chain(_tokenized(f"{folded(text)} {camel_parts}".encode()), others)
 
@@ -116,8 +123,8 @@ def query_words(text: str) -> list[str]:
 
 
 def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
-    """The different terms of a query: its words, each with its prefix. If it `is_typed`, its last
-    word may be the beginning of a longer one, unless something follows it."""
+    """Return a query's distinct search terms: each word's stem and prefix. With `is_typed` (search
+    as you type), the last word may be incomplete."""
     terms = [term for stem in query_words(text) for term in (stem, _prefix(stem)) if term]
     last = _LAST_WORD.search(folded(text[-_TYPED_CHARS_MAX:]).lower()) if is_typed else None
     if last and _LETTERS.fullmatch(word := last[0]):
@@ -131,7 +138,8 @@ def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
 
 
 def term_share(term: str) -> float:
-    """The share of its word's weight that a term has."""
+    """Return a search term's share of its word's weight. A word that is searched both by stem and
+    by prefix gives half to each."""
     return 0.5 if term.endswith("*") or _prefix(term) else 1.0
 
 
@@ -182,7 +190,7 @@ def _pairs(found: re.Match[str]) -> str:
 
 
 class _Letters(dict[int, str]):
-    """The table of `str.translate`, filled as characters occur."""
+    """A lazily filled `str.translate` table that removes case, accents and punctuation."""
 
     def __missing__(self, code: int) -> str:
         character = chr(code)
@@ -201,7 +209,8 @@ class _Letters(dict[int, str]):
 
 
 class _Sqlite(threading.local):
-    """Two threads must not use the same connection at once."""
+    """A SQLite tokenizer for each thread, because threads must not use one connection at the same
+    time."""
 
     def __init__(self) -> None:
         name, *arguments = TOKENIZER.split()

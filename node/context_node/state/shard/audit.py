@@ -14,10 +14,10 @@ from typing import Final, Literal
 import msgspec
 
 EVENTS_MAX: Final = 100_000
-"""Number of its newest events that each shard, and the system group, keeps."""
+"""The number of audit events that each Raft group keeps. Older events are deleted."""
 
 EVENT_BYTES: Final = 256
-"""About the size of a stored event."""
+"""The approximate size of a stored audit event."""
 
 PURGE: Final = "purgeContext"
 ERASE_MESSAGE: Final = "eraseMessage"
@@ -26,12 +26,12 @@ Cause = Literal["request", "selector", "retention", "restore"]
 
 
 class Actor(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Who asked for something. Without a request, the texts are empty."""
+    """Who caused an audited action. The strings are empty if no request caused it."""
 
     key_id: str = ""
     key_name: str = ""
     prefix: str = ""
-    """That of the key."""
+    """The prefix of context ids to which the API key is restricted."""
     request_id: str = ""
     cause: Cause = "request"
 
@@ -40,27 +40,28 @@ NO_ACTOR: Final = Actor()
 
 
 class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """An erasure or a call."""
+    """An entry in the audit log: an erasure, or an audited API call."""
 
     at_ms: int
     action: str
     """`PURGE`, `ERASE_MESSAGE`, or the name of a route."""
     actor: Actor
     subject: str = ""
-    """`subject_hash` of a context's id or of a selector."""
+    """The hash of the affected context's id, or of the filter that selected contexts."""
     target: str = ""
-    """What a call names, as far as that is no user's data: a policy, a node, a shard."""
+    """The policy, node or shard that the call acted on. It never contains user data."""
     outcome: str = "ok"
-    """Or the code of the error."""
+    """"ok", or the error code if the call failed."""
     count: int | None = None
-    """The messages of a purged context, or the contexts of a selector."""
+    """The number of messages in a purged context, or of contexts that a filter selected."""
     seq: int = 0
     """The erased message."""
     incarnation: int = 0
     created_at_ms: int = 0
-    """Both of the context. A restore changes only its incarnation."""
+    """When the affected context was created. Unlike `incarnation`, this survives a restore."""
     reached_ms: int = 0
-    """The erasure also came after this time, which a wrong clock had given to its shard."""
+    """The furthest time that the shard had reached under a wrong clock. The erasure counts as later
+    than this, even if `at_ms` is earlier."""
 
 
 class AuditFilter(msgspec.Struct, frozen=True):
@@ -71,20 +72,21 @@ class AuditFilter(msgspec.Struct, frozen=True):
     request_id: str = ""
     subject: str = ""
     prefix: str = ""
-    """The prefix of the key begins with it."""
+    """Selects the events of API keys whose tenant prefix begins with this string."""
     since_ms: int = 0
 
 
 class NoteCall(msgspec.Struct, frozen=True, array_like=True, tag="audit/1"):
-    """In the system group: record a call. Applying sets the time of `event`."""
+    """Record an API call in the cluster's audit log. The event's time is set when the command is
+    applied."""
 
     at_ms: int
     event: AuditEvent
 
 
 class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-restore/1"):
-    """Store some of the `total` events that a group gets from a restore, ordered by time: those
-    after the first `skipped`. They replace the events of an earlier restore."""
+    """Store one batch of a backup's audit events, replacing those of any earlier restore. Of the
+    `total` events, ordered by time, `skipped` come before this batch."""
 
     at_ms: int
     total: int
@@ -93,5 +95,6 @@ class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-res
 
 
 def subject_hash(text: str) -> str:
-    """The first 32 hexadecimal digits of the SHA-256."""
+    """Hash a context id or a filter for the audit log, as the first 32 hex digits of its
+    SHA-256."""
     return sha256(text.encode()).hexdigest()[:32]

@@ -20,20 +20,20 @@ from msgspec.structs import replace
 from context_windows.window.ranges import Range
 
 BRANCHES_MAX = 10_000
-"""Maximum number of a context's messages that do not follow the message before them. Each takes
-about 7 bytes of the record."""
+"""The maximum number of times that a context's history may branch. Each branch takes about 7 bytes
+of the context's record."""
 LEFT_MAX = 1_000
-"""Number of former heads of which a tree remembers when they were left."""
+"""The number of formerly active branches for which a context remembers when they were left."""
 
 _first = itemgetter(0)
 
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """The messages from a first one to `head`, each the parent of the next."""
+    """One path through a context's tree of messages, from a first message to `head`."""
 
     ranges: list[Range]
-    """Ascending, and not touching."""
+    """The seqs on the branch, as ascending ranges that are not adjacent."""
 
     @property
     def head(self) -> int:
@@ -45,12 +45,12 @@ class Branch:
         return position > 0 and seq <= self.ranges[position - 1][1]
 
     def between(self, first: int, last: int) -> list[Range]:
-        """Its messages with a seq in [first, last]."""
+        """Return the branch's seqs in [first, last]."""
         cut = [(max(low, first), min(high, last)) for low, high in self.ranges]
         return [(low, high) for low, high in cut if low <= high]
 
     def after(self, seq: int, count: int) -> list[Range]:
-        """Its first `count` messages with a higher seq."""
+        """Return the next `count` seqs on the branch after `seq`."""
         found = []
         for low, high in self.between(seq + 1, self.head):
             if count <= 0:
@@ -60,7 +60,7 @@ class Branch:
         return found
 
     def before(self, seq: int, count: int) -> list[Range]:
-        """Its last `count` messages with a lower seq, ascending."""
+        """Return the last `count` seqs on the branch before `seq`, in ascending order."""
         found = []
         for low, high in reversed(self.between(1, seq - 1)):
             if count <= 0:
@@ -70,7 +70,7 @@ class Branch:
         return found[::-1]
 
     def around(self, seq: int, count: int) -> list[Range]:
-        """Its message `seq`, and `count` messages on each side."""
+        """Return `seq` and up to `count` of the branch's seqs on each side of it."""
         return self.before(seq, count) + self.after(seq - 1, count + 1)
 
     def shared_seq(self, other: "Branch") -> int:
@@ -86,18 +86,20 @@ class Branch:
 
 
 class Tree(msgspec.Struct, frozen=True, array_like=True):
-    """The branches of a context. That of a history without edits has only defaults."""
+    """The branches of a context's history. If it has never branched, all fields have their
+    defaults."""
 
     parents: tuple[tuple[int, int], ...] = ()
-    """(seq, parent) of the messages that do not follow the message before them, ascending."""
+    """(seq, parent) for each message whose parent is not `seq - 1`, in ascending order."""
     head: int | None = None
     """The last message of the active branch; None if that is the newest message."""
     switched_version: int = 0
     """The context's version after the last switch of the branch; 0 if there was none."""
     left: tuple[tuple[int, int], ...] = ()
-    """(seq, version) of the heads that switches have left, with their last version as the head."""
+    """For each formerly active branch, its last seq and the last version at which it was active."""
     pins: tuple[int, ...] = ()
-    """The pinned messages that are hidden or on another branch. The window has the others."""
+    """The pinned messages that are hidden or on an inactive branch. Other pins are stored in the
+    window."""
     omitted: tuple[Range, ...] = ()
     """In a fork, the messages that were on other branches of its source. It has tombstones in their
     place, so that all other messages keep their seqs."""
@@ -107,7 +109,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.omitted) and seq in Branch(list(self.omitted))
 
     def parent(self, seq: int) -> int:
-        """The message that message `seq` follows."""
+        """Return the seq of a message's parent, or 0 if it has none."""
         position = bisect_right(self.parents, seq, key=_first)
         if position and self.parents[position - 1][0] == seq:
             return self.parents[position - 1][1]
@@ -130,8 +132,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return [seq + 1, *named] if seq < last_seq and self.parent(seq + 1) == seq else named
 
     def siblings(self, seqs: Iterable[int]) -> dict[int, list[int]]:
-        """For each of `seqs` that shares its parent: all messages with that parent, ascending,
-        except those that a fork `omits`."""
+        """Map each of `seqs` that has siblings to all children of its parent, in ascending order.
+        Messages that a fork has omitted are left out."""
         if not self.parents:
             return {}
         families: dict[int, list[int]] = {}
@@ -148,7 +150,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return {seq: family for seq, family in found.items() if len(family) > 1}
 
     def newest_leaf(self, seq: int, last_seq: int) -> int:
-        """The newest message whose branch has message `seq`, which may be `seq` itself."""
+        """Return the newest descendant of message `seq`, or `seq` itself if it has none."""
         # A run of consecutive messages is under `seq` if its parent is.
         ends = [first - 1 for first, _ in self.parents] + [last_seq]
         position = bisect_right(self.parents, seq, key=_first)
@@ -167,7 +169,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, parents=(*self.parents, (seq, self.head)), head=None)
 
     def switched(self, head: int, last_seq: int, version: int) -> "Tree":
-        """The tree after a switch to `head` gave the context this `version`."""
+        """Return a copy in which the branch ending at `head` is active from `version` on."""
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
         new_head = None if head == last_seq else head
@@ -176,8 +178,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
-        """The tree of the messages up to `last_seq` with this head, as far as it is known at
-        `version`."""
+        """Return a copy without the messages after `last_seq` and the branch switches after
+        `version`. Its active branch ends at `head`."""
         left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(
             self.parents[: bisect_right(self.parents, last_seq, key=_first)],
@@ -188,7 +190,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def is_valid(self, last_seq: int, version: int) -> bool:
-        """Whether a context with this newest message and version can have the tree."""
+        """Return whether the tree is well-formed for a context with this newest seq and version."""
         seqs = [seq for seq, _ in self.parents]
         named = [*seqs, *self.pins, *[seq for seq, _ in self.left]]
         named += [seq for each in self.omitted for seq in each]

@@ -31,27 +31,29 @@ from context_windows.window.ranges import Range
 Row = TypeVar("Row")
 
 PURGE_BYTES = 8 << 10
-"""What a purge counts as a change, for the pages that its flush overwrites. So many purges are
-flushed in several parts, each of which fits on a full disk."""
+"""The bytes that a purge adds to the pending changes, for the database pages that it overwrites.
+This splits a mass purge into flushes that are small enough for a nearly full disk."""
 
 
 CHARGE_BYTES: Final = 256
-"""About the memory of a `Charge`."""
+"""The approximate memory used by the record of one model call's token usage."""
 
 REWRITES_MAX: Final = 1_000
-"""Number of past windows that one command reads."""
+"""The maximum number of past windows that one command reads."""
 
 
 class StoredRows(Protocol):
-    """A database that has all applied changes, so that every replica reads the same."""
+    """Read access to a shard's database. All applied changes must be flushed first, so that every
+    replica reads the same rows. `ordinal` is a context's number within its shard."""
 
     def messages(self, ordinal: int, ranges: Iterable[Range]) -> Sequence[BodyInfoRow]:
-        """The messages in these ranges of seq (inclusive), without trimmed ones."""
+        """Read a context's messages in these inclusive seq ranges, except those that are only in
+        the archive."""
         ...
 
     def rewrites(self, ordinal: int, first: int, last: int) -> Sequence[tuple[int, bytes]]:
-        """(version, record) of the context's newest `REWRITES_MAX` rewrites in [first, last],
-        ascending."""
+        """Read a context's past windows with versions in [first, last], as ascending (version,
+        record) pairs. Only the newest `REWRITES_MAX` are returned."""
         ...
 
     def keys(self, ordinal: int) -> Sequence[tuple[bytes, CommandResult]]:
@@ -65,21 +67,23 @@ class StoredRows(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The rows that the database has for a command's key and message ids."""
+    """The database rows that are looked up before a command is applied, such as those for its
+    idempotency key and message ids."""
 
     key: KeyRow | None = None
     ids: Mapping[str, IdRow] = field(default_factory=dict)
     patched: Mapping[int, PatchedRow] = field(default_factory=dict)
-    """By seq, the row that a patch changes."""
+    """The earlier metadata changes of the message that the command patches, by seq."""
     rows: StoredRows | None = None
-    """For an erasure, and for the end of a load."""
+    """Database access, for the commands that erase a message or finish copying a context."""
 
 
 NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
-    """Rows of a load for the context `ordinal`. `meta` is that of the record at their end."""
+    """A batch of copied rows for the context numbered `ordinal`. `meta` is set if the batch
+    completes that context."""
 
     ordinal: int
     batch: RowBatch
@@ -88,41 +92,47 @@ class LoadedBatch(NamedTuple):
 
 @dataclass(slots=True)
 class Changes:
-    """Rows to write and to delete, by table."""
+    """The rows that the next flush writes and deletes, by table. Contexts are identified by their
+    ordinal, which is their number within the shard."""
 
     messages: list[MessageRow] = field(default_factory=list)
     trimmed: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
-    """By ordinal, the ranges of seq to delete, before `messages` are written."""
+    """The seq ranges of archived messages to delete, by context number. They are deleted before
+    `messages` are written."""
     never_stored: list[MessageRow] = field(default_factory=list)
-    """Pending messages that a trim has dropped. The search index still gets them."""
+    """Messages that moved to the archive before they were flushed. They are only added to the
+    search index."""
     erased_messages: list[int] = field(default_factory=list)
-    """Row ids that leave the search index. The message may be trimmed."""
+    """The row ids of erased messages, to be removed from the search index."""
     message_ids: list[tuple[int, str, IdRow]] = field(default_factory=list)
-    """(ordinal, id, row)."""
+    """The message ids to store, as (context number, id, row)."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
-    """(ordinal, version, record)."""
+    """The past windows to store, as (context number, version, record)."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """By ordinal, the lowest key number and the earliest time (ms) to keep."""
+    """Which idempotency keys to keep, by context number: the lowest key number and the earliest
+    time in ms."""
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
-    """(first, last, time): the contexts with these ordinals lose their earlier keys."""
+    """Idempotency keys to delete, as (first context number, last context number, cutoff time in
+    ms)."""
     erased_ids: list[tuple[int, int]] = field(default_factory=list)
-    """(ordinal, seq) of stored message ids that lose their digest."""
+    """(context number, seq) of the messages whose stored content hash must be erased."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
-    """(ordinal, stored key) of idempotency keys that lose their digest."""
+    """(context number, stored key) of the idempotency keys whose request hash must be erased."""
     purged: list[int] = field(default_factory=list)
-    """Ordinals of contexts, and of loads that have ended without one."""
+    """The numbers of purged contexts and of abandoned copies, whose rows must be deleted."""
     purged_ids: set[str] = field(default_factory=set)
-    """The ids of the same contexts. One that is used again is also in `contexts`."""
+    """The ids of purged contexts. An id that has been reused since is also in `contexts`."""
     contexts: dict[str, Context] = field(default_factory=dict)
-    """Contexts with a changed record. Their keys are in `fresh_keys`."""
+    """The contexts whose record must be written, along with their new idempotency keys."""
     policies: set[str] = field(default_factory=set)
     preambles: set[int] = field(default_factory=set)
-    """Ordinals of those `contexts` whose own preamble has changed."""
+    """The numbers of the contexts whose own instructions or tools have changed."""
     patched: dict[int, dict[int, PatchedRow]] = field(default_factory=dict)
-    """By ordinal and seq, the patched metadata of messages."""
+    """Changes to the metadata of messages, by context number and seq."""
     loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
-    """Events, each with the id of its context, which is not stored. A call has none."""
+    """New audit events, each with its context's id (empty for an API call). The id is not
+    stored."""
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
     files: FileChanges = field(default_factory=FileChanges)
@@ -145,23 +155,24 @@ class Changes:
         context.tail.append(row)
 
     def add_rewrite(self, context: Context, version: int, record: bytes) -> None:
-        """Store the window of a version. It has the whole text of a replacement."""
+        """Queue the record of a context's window at this version, including the text of any new
+        summary."""
         self.rewrites.append((context.ordinal, version, record))
         self.pending_bytes += len(record)
 
     def add_charge(self, charge: Charge) -> None:
-        """Add a call of a model to the ledger."""
+        """Queue the token usage of a model call for the usage ledger."""
         self.charges.append(charge)
         self.pending_bytes += CHARGE_BYTES
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
-        """Store a chunk of a content, unless the database has it."""
+        """Queue a chunk of a file. It is written unless the database already has it."""
         self.files.chunks[digest, number] = data
         self.pending_bytes += len(data)
 
     def replace_message(self, context: Context, row: MessageRow) -> None:
-        """Store another row for a message, in place of a pending one. So a flush writes a growing
-        message once."""
+        """Queue a new row for a message and drop its pending row, so that a flush writes a
+        streaming message only once."""
         if (position := (row[0] & SEQ_MASK) - context.tail_from) >= 0:
             old, context.tail[position] = context.tail[position], row
             if _remove_last(self.messages, old):
@@ -170,16 +181,17 @@ class Changes:
         self.pending_bytes += len(row[1]) + len(row[2])
 
     def put_id(self, context: Context, message_id: str, row: IdRow) -> None:
-        """Store the row of a message id, in place of a pending one."""
+        """Queue the row of a message id, replacing any pending row for that id."""
         if (pending := context.fresh_ids.get(message_id)) is not None:
             _remove_last(self.message_ids, (context.ordinal, message_id, pending))
         context.fresh_ids[message_id] = row
         self.message_ids.append((context.ordinal, message_id, row))
 
     def trim(self, gone: dict[int, list[tuple[int, int]]]) -> None:
-        """Delete messages, stored or pending: by ordinal, ranges of seq. A later trim of a context
-        replaces an earlier one, because each begins at the first message; messages that came back
-        in between are pending here."""
+        """Delete the local copies of archived messages, whether stored or pending. `gone` maps
+        context numbers to seq ranges."""
+        # Every trim starts at the first message, so a later one can replace an earlier one.
+        # Messages that returned in between are still pending, and are filtered below.
         self.trimmed.update(gone)
         pending, self.messages = self.messages, []
         for row in pending:

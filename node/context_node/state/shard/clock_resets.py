@@ -1,7 +1,7 @@
-"""Brings the times of a shard back from the future, where a wrong clock has left them.
+"""Repairs the timestamps that a wrong clock has left in the future.
 
-No machine can tell whether its clock was ahead then, or is behind now. So an administrator asks for
-it. Messages keep their times, and so does the creation of a context.
+A machine cannot tell whether its clock was ahead then or is behind now, so an administrator must
+request the reset. The times of messages and of a context's creation do not change.
 """
 
 from typing import Final
@@ -12,7 +12,7 @@ from context_node.state.shard.compactor_runs import HOUR_MS
 from context_node.state.shard.context import ContextMeta
 
 SKEW_MS: Final = 30_000
-"""Difference between two clocks that is no delay of a message."""
+"""The difference between two clocks above which the cause is clock skew, not network delay."""
 
 
 def is_ahead(meta: ContextMeta, now_ms: int) -> bool:

@@ -14,7 +14,7 @@ from context_node.state.api.results import CommandResult, Done, NodeNumber
 from context_node.state.records import record_encoder
 
 NODES_MAX = 1_000
-"""Maximum number of members, revision 1."""
+"""The maximum number of nodes in a cluster, since revision 1 of the state machine."""
 
 FACTOR_MAX = 9
 
@@ -23,7 +23,7 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     """A node, present or removed."""
 
     number: int
-    """From 1."""
+    """The node's number in the cluster. Numbers start at 1 and are never reused."""
     store: str
     """The UUID of its data directory."""
     name: str
@@ -41,12 +41,13 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     """All replicas are to leave the node."""
     removed: bool = False
     machine: str = ""
-    """The machine that it ran on last; empty if it names none."""
+    """The name of the machine on which the node last ran, or empty if unknown."""
 
 
 class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-register/1"):
-    """Add a store to the cluster, or update its name, addresses, location and revision. The result
-    is its node number, which never changes. Refused for a revision below the feature level."""
+    """Add a node to the cluster, or update its details. The node is identified by `store`, the UUID
+    of its data directory, and the result is its permanent number. A node that is too old for the
+    cluster's feature level is refused."""
 
     at_ms: int
     store: str
@@ -59,7 +60,8 @@ class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-regis
 
 
 class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
-    """Change the flags of a node; None keeps one. `epoch` is the administrator's, 0 for none."""
+    """Change a node's flags. None leaves a flag unchanged. `epoch` is the administrator's fencing
+    token, or 0 for none."""
 
     at_ms: int
     epoch: int
@@ -79,7 +81,8 @@ class SetReplication(msgspec.Struct, frozen=True, array_like=True, tag="replicat
 
 
 class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/1"):
-    """Allow commands up to revision `level`. Refused if a member does not understand them."""
+    """Raise the cluster's feature level, which enables newer commands. Refused if any node is too
+    old for them."""
 
     at_ms: int
     epoch: int
@@ -87,8 +90,8 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/
 
 
 class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
-    """Announce that the administrator of this epoch will act outside the system group.
-    Administrators of earlier epochs are refused from here on."""
+    """Fence off administrators with an earlier epoch, before this administrator changes anything
+    outside the cluster-wide Raft group."""
 
     at_ms: int
     epoch: int
@@ -116,8 +119,8 @@ ClusterCommand = RegisterNode | MarkNode | SetReplication | RaiseLevel | Advance
 
 
 class ClusterState(msgspec.Struct, array_like=True):
-    """The members of the cluster, as the log of the system group defines them. Without members the
-    node was never part of a cluster."""
+    """The cluster's nodes and settings, replicated by the cluster-wide Raft group. It lists no
+    nodes if this node was never part of a cluster."""
 
     nodes: dict[int, NodeRecord] = {}
     """All nodes, including removed ones, in the order of their numbers."""
@@ -185,6 +188,7 @@ class ClusterState(msgspec.Struct, array_like=True):
             raise Unprocessable(
                 f"A cluster has at most {NODES_MAX} nodes; remove one first.", nodes=NODES_MAX
             )
+        # Removed nodes stay in `nodes`, so no number is used twice.
         number = len(self.nodes) + 1
         self.nodes[number] = NodeRecord(
             number,

@@ -41,7 +41,8 @@ from context_windows.window.ranges import Range
 
 
 class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Settings of the proposer that affect the state."""
+    """Settings that affect how a command is applied. The leader puts them into the command, so that
+    all replicas use the same values."""
 
     window_items_max: int = 10_000
     """Maximum number of items in a window."""
@@ -83,7 +84,7 @@ class Defaults(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The model that gave the budget and the tokenizer, if any."""
     alias: str = ""
     opening_tokens: int = 0
-    """Both as in `Config`."""
+    """The tokens that the model's chat template adds to every prompt."""
     token_limit: int = 0
     """The largest window that `model` takes; 0 if that is unknown."""
 
@@ -104,25 +105,26 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
     tokenizer: str
     model: str
     erasures: int | None = None
-    """The number of its erasures."""
+    """The number of message erasures in the context."""
     epoch: tuple[int, int] | None = None
-    """Its incarnation, and the version of its last rewrite."""
+    """Identifies the context's creation, and the last change to its window other than an append."""
     version: int | None = None
     trimmed_seq: int | None = None
-    """Only more trimmed messages count as a difference: an offline replay trims none."""
+    """The seq up to which messages were only in the archive. Only an increase makes the command
+    stale, because an offline replay of the log archives nothing."""
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New part costs for the window item with this `Item.kind` and seq, for all its parts,
-    including skipped ones. Recounts of summaries with the same seq apply in window order."""
+    """New token counts for all parts of one window item, including the parts that are left out. The
+    item is identified by kind and seq; summaries that share a seq are matched in window order."""
 
     kind: int
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """As in `PartInfo`, for all parts of a message."""
+    """For each part, the token counts of its truncated forms."""
     bare_tokens: tuple[int, ...] = ()
-    """The same; empty if none has media."""
+    """For each part, its token count without media. Empty if no part has media."""
 
 
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -133,14 +135,15 @@ class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
     info: bytes
     skipped: tuple[int, ...] = ()
-    """Positions of parts that do not return."""
+    """The positions of the parts to leave out when the message returns to the window."""
     recount: Recount | None = None
-    """Its counts for the context's model, if `info` has those of another."""
+    """Token counts for the context's current model, if `info` was counted for another model."""
 
 
 class FoundCall(msgspec.Struct, frozen=True, array_like=True):
-    """The unit of a call that the window lacks, in window order. Empty if the history lacks the
-    call too."""
+    """A tool call that has left the window, looked up in the history because its result has
+    arrived. `unit` has the messages to bring back, in window order, and is empty if the call was
+    not found."""
 
     call_id: str
     unit: tuple[StoredMessage, ...] = ()
@@ -151,64 +154,69 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
 
     seq: int
     extents: list[Extent] | None = None
-    """None if the leader expects that no switch is needed."""
+    """The branch's window in stored form, or None if the leader expects the branch to be active
+    already."""
     messages: tuple[StoredMessage, ...] = ()
-    """Those at `extents` that the present window does not have unchanged."""
+    """The messages of the new window that cannot be taken unchanged from the current window."""
     prompt_seq: int = 0
-    """See `HistoryMeta`."""
+    """The last of the system messages that open the branch."""
     base_version: int = 0
-    """The version of the rewrite that the window comes from; 0 if there was none."""
+    """The version of the recorded past window from which this window was built, or 0 if none."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """The rewrites of that window, and the first message behind what has changed in it since."""
+    """The first message after the point where this window differs from the past window that it was
+    built from."""
     trimmed_for: Limits | None = None
-    """See `WindowMeta`."""
+    """The limits for which the window was last compacted, or None if it has lost nothing."""
     evicted: tuple[Range, ...] = ()
-    """The messages that have left it since, to fit the present settings."""
+    """The messages that were removed from the branch's past window to fit the current settings."""
     skipped: tuple[Range, ...] = ()
-    """Those of `evicted` that the strategy's edits removed. No compactor makes up for them."""
+    """The evicted messages that the strategy dropped on purpose. They are never summarized."""
     too_old: tuple[Range, ...] = ()
-    """Messages that were not even read, because newer ones fill the window, and that the records up
-    to `base_version` do not explain. They count as evicted, but only for explanations."""
+    """Messages that were not read because newer ones fill the window, and whose absence no earlier
+    record explains. Only a window's explanation counts them as evicted."""
     hidden: tuple[Range, ...] = ()
-    """Messages that it would have if they were not hidden. The record names them, because its
-    explanation must still hold when they are shown again."""
+    """The messages that are missing from the window because they are hidden. They are recorded so
+    that its explanation stays correct after they are shown again."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
-    """The part of `Candidates` that is about the other contexts of a scope."""
+    """Details of a recall search in a user's other contexts, and that user's profile."""
 
     scope: RecallScope
     searched_index: int
-    """The shard had applied the entries up to here when the search began."""
+    """The shard's applied log index when the search began."""
     profile: tuple[Quote, ...] | None = None
-    """Its entries; None if they were not read."""
+    """The remembered facts about the user, or None if they were not read."""
     profile_frame_tokens: int = 0
 
 
 class Candidates(msgspec.Struct, frozen=True, array_like=True):
-    """What the leader has found for the question of an append, in this `incarnation`."""
+    """The earlier messages that the leader's search found for a new user message. Recall chooses
+    which of them to quote in the window."""
 
     skipped: Skipped | None = None
-    """Why there is no block if the window has all `quotes`."""
+    """The reason to report if there is nothing to recall from outside the window."""
     quotes: tuple[Quote, ...] = ()
-    """The best first. Those in the window are there because the append may evict them."""
+    """The matching messages, best first. Messages in the window are included, because the append
+    may evict them."""
     incarnation: int = 0
     tokens_max: int = 0
     frame_tokens: int = 0
-    """The cost of a block without quotes."""
+    """The tokens of the fixed text around the recalled quotes."""
     ratio: float = 0
-    """As in `Recall`; 0 recalls in any case."""
+    """Messages are recalled only if the best score outside the window exceeds the best score inside
+    by this factor. 0 always recalls."""
     other_score: float = 0
     """The best score of a message in the window that is not among the `quotes`."""
     embeddings: Coverage = "off"
     shared: Shared | None = None
     is_partial: bool = False
-    """As in `RecallResult`."""
+    """Whether some of the user's other contexts could not be searched."""
 
 
 class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The fields with which each command for one context begins."""
+    """The base class of commands that write to one context."""
 
     context_id: str
     at_ms: int
@@ -217,8 +225,8 @@ class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
-    """Make the branch that ends at `head` the active one. With `hiding`, the head stays, and gets
-    a window that hides other messages."""
+    """Activate the branch that ends at `head`. With `hiding`, the branch stays the same, and the
+    command changes which messages are hidden from the model."""
 
     head: NewHead
     if_version: int | None = None
@@ -229,8 +237,8 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
 
 
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
-    """Append messages to a context. `create` holds the defaults if an unknown context is to be
-    created. `found` holds the calls of late results."""
+    """Append messages to a context. With `create`, a missing context is created with these
+    defaults. `found` has the tool calls that left the window before their results arrived."""
 
     messages: tuple[PreparedMessage, ...]
     batch: bool = False
@@ -240,36 +248,37 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     key: KeyUse | None = None
     found: tuple[FoundCall, ...] = ()
     parent: NewHead | None = None
-    """The message that the first new one follows, if the request names it."""
+    """The parent of the first new message, if the request names one."""
     recall: Candidates | None = None
     basis: Basis | None = None
     extra_tokens: int | None = None
-    """As in `ReportUsage`, from the usage of the last message."""
+    """How many more input tokens the provider counted than we did, according to the last message's
+    usage."""
     payer: Payer | None = None
-    """For the usage of its messages."""
+    """The tenant and API key to which the messages' token usage is attributed."""
 
 
 class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
-    """Replace an open message, as an append with its id does, by a revision that has most of its
-    bytes. It applies only to the revision that the context got at `base_version`."""
+    """Update a streaming message by sending only the changed bytes. It applies only if the message
+    was last saved at `base_version`."""
 
     incarnation: int
     base_version: int
     message: PreparedMessage
-    """Without its `fields`."""
+    """The updated message, without its JSON fields."""
     fields: tuple[Splice, ...]
-    """They are made from the body of the present revision."""
+    """The edits that build the message's new JSON fields from its stored body."""
     delta_digest: bytes
-    """Of the request, to recognise a retry."""
+    """The hash of the request, used to recognise a retry."""
     has_cut_bounds: bool = False
-    """See `OpenMessage`."""
+    """Whether the token counts of the message's truncated forms are only upper bounds."""
     found: tuple[FoundCall, ...] = ()
     basis: Basis | None = None
 
 
 class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """Give the open message exact costs for its cuts, in place of bounds. It applies only to the
-    revision that the context got at `base_version`."""
+    """Replace upper bounds by exact token counts for the truncated forms of a streaming message. It
+    applies only if the message was last saved at `base_version`."""
 
     incarnation: int
     base_version: int
@@ -295,19 +304,20 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     default_metadata: bytes | None = None
     """Fields (a JSON object) that the metadata gets if it lacks them."""
     retention: str | None = None
-    """An empty one removes it."""
+    """How long the context is kept without a write. An empty string removes the setting."""
     basis: Basis | None = None
     head: NewHead | None = None
-    """The window for the new settings, unless the present one serves them. It has its counts."""
+    """A window built and counted for the new settings, or None if the current window can stay."""
     is_override: bool = False
-    """Whether the settings are those of one call. The context's own ones apply where it omits any,
-    and they apply again after it."""
+    """Whether the settings apply to one API call only. They temporarily override the context's own
+    settings."""
     settings_hash: str = ""
-    """See `ContextMeta`."""
+    """The client's hash of these settings, which later calls may send instead of the settings."""
     may_create: bool = True
     """Whether a missing context is created, and a deleted one restored."""
     sets_window: bool = True
-    """Whether it names a setting of the window. Only then does a PUT end an override."""
+    """Whether the request includes a setting that affects the window. Only then does a PUT discard
+    the temporary settings of an earlier call."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -329,8 +339,8 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
 
 
 class ReportUsage(ContextWrite, frozen=True, tag="usage/1"):
-    """Note what a provider counted for a window: `extra_tokens` more than the window's own counts,
-    or fewer if negative."""
+    """Record that a provider counted `extra_tokens` more for a window than we did, or fewer if
+    negative."""
 
     extra_tokens: int
     key: KeyUse | None = None
@@ -341,24 +351,25 @@ class Tombstone(ContextWrite, frozen=True, tag="tombstone/1"):
 
 
 class Purge(ContextWrite, frozen=True, tag="purge/1"):
-    """Erase a context for good. With `incarnation`, another one counts as not found."""
+    """Erase a context permanently. If `incarnation` is given, a newer context with the same id is
+    treated as not found."""
 
     actor: Actor = Actor()
     incarnation: int | None = None
     if_expired: bool = False
-    """Only if its retention has ended at `at_ms`."""
+    """Whether to purge the context only if its retention has ended by `at_ms`."""
     is_archived: bool = False
     """Whether the archive may hold the context too. The shard then remembers that, until
     `NoteArchived` reports its erasure there."""
 
 
 class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
-    """Replace the future times of a context by that of its shard; see `clock_resets`."""
+    """Reset a context's future timestamps to the shard's current time; see `clock_resets`."""
 
 
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
-    """Make a message a tombstone, in this context only. `archived` are trimmed messages that may
-    return to the window in place of a summary."""
+    """Replace a message by a tombstone, in this context only. `archived` has messages from the
+    archive that may refill the window if a summary is erased too."""
 
     incarnation: int
     seq: int
@@ -366,16 +377,18 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     actor: Actor = Actor()
     basis: Basis | None = None
     recounts: tuple[Recount, ...] = ()
-    """The counts for what returns, if the context has changed its model."""
+    """Token counts for the items that return to the window, if the context's model has changed."""
     first_version: int = 0
-    """The past windows before this version have lost the message already."""
+    """The version of the first past window to clean. Earlier commands have cleaned the older
+    ones."""
     last_version: int | None = None
-    """If given, only the past windows up to this version lose it, and a later command goes on."""
+    """If set, this command only cleans the past windows up to this version, and a later command
+    continues the erasure."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
-    """The archive holds all messages of a context up to `seq`, and its record as of `revision`.
-    Messages up to `trimmed_seq` may leave the hot store, except those in the window."""
+    """Reports that the archive has a context's messages up to `seq`, and its record at `revision`.
+    Nodes may delete their copies up to `trimmed_seq`, except for messages in the window."""
 
     context_id: str
     incarnation: int
@@ -385,7 +398,7 @@ class Archived(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NoteArchived(msgspec.Struct, frozen=True, array_like=True, tag="archived/1"):
-    """Report how far the archive holds contexts, and which (id, incarnation) it has erased."""
+    """Record the archive's progress for some contexts, and which purged contexts it has erased."""
 
     at_ms: int
     archived: tuple[Archived, ...] = ()
@@ -393,8 +406,8 @@ class NoteArchived(msgspec.Struct, frozen=True, array_like=True, tag="archived/1
 
 
 class UseArchive(msgspec.Struct, frozen=True, array_like=True, tag="archive/1"):
-    """Relate all later positions to this archive. If it replaces another one, everything is copied
-    again."""
+    """Set the archive that the shard copies to. If it replaces another archive, everything is
+    copied again."""
 
     at_ms: int
     archive_id: str
@@ -423,8 +436,8 @@ class RebuildWindow(ContextWrite, frozen=True, tag="rebuild/1"):
 
 
 class PinMessage(ContextWrite, frozen=True, tag="pin/1"):
-    """Pin or unpin a message. If it has left the window, `restored` is its whole unit in window
-    order."""
+    """Pin or unpin a message. If it has left the window, `restored` has the message with its
+    related tool calls and results, in window order."""
 
     seq: int
     pinned: bool
@@ -442,7 +455,8 @@ class BeginRun(ContextWrite, frozen=True, tag="run/1"):
 
 
 class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
-    """End run `number` without a result. The next one begins at `retry_at_ms` or later."""
+    """Record that run `number` of the summarizer or webhook has failed. The next run may begin at
+    `retry_at_ms`."""
 
     number: int
     error: str
@@ -450,18 +464,19 @@ class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
 
 
 class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
-    """Create the context whose rows the first `parts` parts of a load have brought. The leader has
-    validated `completion`."""
+    """Finish a fork or a restore from the archive, by creating the context from the rows that were
+    sent in `parts` parts. The leader has validated `completion`."""
 
     name: str
     parts: int
     completion: Completion
     base_version: int | None = None
-    """Only a fork has one; see `NewHead`. Other contexts have no earlier windows."""
+    """For a fork, the version of the past window that it starts from. None for a restored
+    context."""
     key: KeyUse | None = None
     actor: Actor = Actor()
     too_old: tuple[Range, ...] = ()
-    """Of a fork; see `NewHead`."""
+    """For a fork, the messages that were not read because newer ones fill its window."""
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
@@ -494,23 +509,24 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
 
 
 class PutPolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-put/1"):
-    """In the system group: create or replace a policy. Applying sets the generation and the times
-    of `record`."""
+    """Create or replace a named policy in the cluster-wide Raft group. Its generation and times are
+    set when the command is applied."""
 
     at_ms: int
     record: PolicyRecord
 
 
 class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-delete/1"):
-    """In the system group: refuse new references to a policy."""
+    """Mark a named policy as deleted, so that no further context can refer to it."""
 
     at_ms: int
     name: str
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):
-    """In a shard: copy a policy from the system group if it is newer than the present copy.
-    `sizes` are those of its preamble, by tokenizer; for the present generation they are added."""
+    """Copy a named policy into a shard, if it is newer than the shard's copy. `sizes` has the token
+    counts of its instructions and tools by tokenizer; for an equal generation, only these are
+    added."""
 
     at_ms: int
     record: PolicyRecord
@@ -518,7 +534,8 @@ class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/
 
 
 class RestorePolicies(msgspec.Struct, frozen=True, array_like=True, tag="backup-policies/1"):
-    """In the system group: add some policies of a backup, unless its last were added before."""
+    """Add one batch of a backup's policies to the cluster. It is ignored once that backup's last
+    batch has been applied."""
 
     at_ms: int
     backup: str
@@ -535,34 +552,36 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
 
 
 class ShareContext(ContextWrite, frozen=True, tag="share/1"):
-    """Mark a context of which others in a scope are about to get quotes."""
+    """Mark a context before other contexts quote it, so that a later erasure removes those
+    quotes."""
 
     scope: RecallScope
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """Refuse the quotes of other contexts that were searched in these scopes before this entry."""
+    """Begin removing quotes from other contexts: refuse the results of all recall searches in these
+    scopes that started before this entry."""
 
     at_ms: int
     scopes: tuple[RecallScope, ...]
 
 
 class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
-    """Remove the blocks that quote any of the contexts with these ids."""
+    """Remove from a window all recalled quotes of the contexts in `sources`."""
 
     sources: tuple[str, ...]
 
 
 class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
-    """Keep the messages up to `through_seq` from other contexts. The leader has looked for the end
-    of that turn up to `last_seq`. If the context has grown since, all its messages are withheld."""
+    """Stop other contexts from recalling the messages up to `through_seq`. If the context has grown
+    past `last_seq`, the newest message that the leader saw, all of its messages are withheld."""
 
     through_seq: int
     last_seq: int
 
 
 class EndWithdrawals(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-end/1"):
-    """No context has the quotes any more that the entries with these indexes have withdrawn."""
+    """Record that the quotes withdrawn by these log entries are gone from all contexts."""
 
     at_ms: int
     indexes: tuple[int, ...]
@@ -607,9 +626,10 @@ PreparedCommand = (
     | RebuildWindow
     | PinMessage
 )
-"""The commands with a `Basis`."""
+"""The commands that are refused if their context has changed since the leader prepared them."""
 KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
-"""The commands that need an active context, unless their idempotency key is known."""
+"""The commands that fail on a deleted context, unless they are retries with a known idempotency
+key."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
     ContextCommand
@@ -638,7 +658,8 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""By type of command: its field with a record that has gained fields since 0.2, and the encoder."""
+"""Maps a command type to the field whose record has been extended since 0.2, and to that record's
+encoder."""
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
@@ -653,6 +674,7 @@ def encode_command(command: Command) -> bytes:
 
 def is_append(data: bytes) -> bool:
     """Whether an encoded command is `AppendMessages`. Its tag follows the header of its array."""
+    # A MessagePack array has a header of one byte, or of three (0xdc) from 16 elements on.
     return data.startswith(_APPEND_TAG, 1 if data[:1] < b"\xdc" else 3)
 
 
@@ -670,7 +692,7 @@ NEWEST: Final = 3
 creates."""
 
 SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
-"""The revisions of commands that came after the first."""
+"""Maps each command type that was added after revision 1 to the revision that introduced it."""
 
 
 class OlderRevision(Exception):

@@ -10,24 +10,26 @@ import msgspec
 HOUR_MS = 3_600_000
 
 UNSUMMARIZED_RANGES_MAX = 256
-"""Maximum number of ranges of evicted messages that wait for a run. The oldest are given up."""
+"""The maximum number of ranges of evicted messages that wait to be summarized. Beyond it, the
+oldest ranges are never summarized."""
 
 GIVE_UP_FAILURES = 8
-"""After so many failures in a row, a range of evicted messages gets only one attempt. Otherwise one
-that the endpoint refuses would stop all later summaries."""
+"""After this many consecutive failures, each range of evicted messages gets only one attempt at a
+summary. Otherwise a range that the endpoint always refuses would block all later summaries."""
 
 LATE = "There was no response in time."
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
-    """The newest run of a context. Times are those of commands."""
+    """A context's latest call to its summarizer or webhook, with the state for retries and rate
+    limiting. Times come from the log, not from the local clock."""
 
     number: int
     covers: tuple[int, int]
     until_ms: int
     """Its deadline; 0 once it has ended."""
     since_ms: int
-    """When the hour began in which `count` runs began."""
+    """The start of the current hour of the rate limit. `count` runs have begun since."""
     count: int
     failures: int = 0
     """Failures since the last success."""
@@ -38,7 +40,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
 
 
 def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
-    """The time from which the next run may begin; not after `now_ms` if it may begin now."""
+    """Return the earliest time at which the summarizer or webhook may be called again. It may be in
+    the past."""
     if run is None:
         return 0
     at_ms = max(run.until_ms, run.retry_at_ms)
@@ -48,7 +51,8 @@ def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
 
 
 def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) -> Run:
-    """The next run, after `run`."""
+    """Return the state of a new compaction run for the messages in `covers`. An unfinished previous
+    `run` counts as a failure."""
     if run is None:
         return Run(1, covers, until_ms, now_ms, 1)
     if run.until_ms:
@@ -65,15 +69,15 @@ def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) 
 
 
 def failed(run: Run, error: str, retry_at_ms: int) -> Run:
-    """The run after a failure."""
+    """Return a copy of a compaction run that has ended with this error."""
     return msgspec.structs.replace(
         run, until_ms=0, failures=run.failures + 1, error=error, retry_at_ms=retry_at_ms
     )
 
 
 def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
-    """The run after a rewrite of a range. It ends if any message of its own range was rewritten:
-    its result would be refused then."""
+    """Return a compaction run's state after the messages in `covers` were replaced. If they overlap
+    the run's range, it ends, because its result would be refused."""
     if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
         return run
     return msgspec.structs.replace(run, until_ms=0, failures=0, error="", retry_at_ms=0)

@@ -63,21 +63,21 @@ LONG_ITEMS, STEP_ITEMS = 1_000, 200
 """Number of items above which work on a window is done in steps or in a thread, and the size of a
 step. Reading one item takes 20 to 60 microseconds."""
 LONG_BYTES = 4 << 20
-"""Size above which a command works on a window in a thread, however few items it has."""
+"""The window size above which a command is applied in a thread, even if there are few items."""
 
 Status = Literal["active", "tombstoned"]
 STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
 
 class Sources(msgspec.Struct, frozen=True, array_like=True):
-    """The values that a context's requests have set, which win over its policy, and the defaults
-    for what neither sets. With these, its `Config` is worked out again when the policy changes."""
+    """A context's explicit settings, which override its policy, and the defaults for what neither
+    sets. They are kept so that `Config` can be recomputed when the policy changes."""
 
     token_budget: int | None
     trigger_ratio: float | None
     target_ratio: float | None
     names_policy: bool
-    """If not, the context follows whichever policy is the default."""
+    """Whether the context chose a policy. If not, it follows the current default policy."""
     default_budget: int
     default_trigger: float | None
     default_target: float | None
@@ -97,16 +97,18 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     has_own_budget: bool = False
     """Whether a request or a policy set the budget. If not, it follows the model."""
     has_own_tokenizer: bool = False
-    """The same for the tokenizer."""
+    """Whether a request or a policy set the tokenizer. If not, it follows the model."""
     alias: str = ""
     """The app's own name for `model`, if it has one. The API calls that `model`, and the real name
     `model_family`."""
     opening_tokens: int = 0
     """What the model's chat template adds to every prompt."""
+    # How long the context is kept without a write. If empty, its policy or the cluster decides.
     retention: str = ""
     """Its own; see `retention.py`."""
     sources: Sources | None = None
-    """None for a context of 0.2, which copied its policy's values as if they were its own."""
+    """The inputs from which this configuration was computed. None for a context created by 0.2,
+    which copied its policy's values."""
 
     @property
     def follows_default(self) -> bool:
@@ -122,8 +124,8 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Preview(msgspec.Struct, frozen=True, array_like=True):
-    """The start of a context's first question, as a name for a chat without a title. Without one,
-    as after its erasure, the next question gives it."""
+    """The start of a context's first user message, used to label a chat without a title. If that
+    message is erased, the next user message supplies the text."""
 
     text: str = ""
     seq: int = 0
@@ -135,32 +137,35 @@ class Preview(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HistoryMeta(msgspec.Struct, array_like=True):
-    """What follows from a context's messages. A copy of the messages keeps it."""
+    """Totals and other facts that are derived from a context's messages, and are copied with
+    them."""
 
     size_bytes: int = 0
-    """Size of all messages as JSON and of the records of all rewrites, which have the summaries.
-    It includes what is only in the archive."""
+    """The size of all messages as JSON, including archived ones, plus the records of past windows
+    with their summaries."""
     tokens: int = 0
-    """The tokens of all messages. A fork begins with those of its first window."""
+    """The total tokens of all messages. For a fork, the count starts at the size of its first
+    window."""
     usage: Sums = ()
-    """Of its own messages on all branches. A fork begins without any."""
+    """The billed token usage of the messages on all branches, by model. A fork starts at zero."""
     prompt_seq: int = 0
-    """The last message of the active branch before the first one that is not a system message.
-    Messages without anything for a model do not count."""
+    """The last of the system messages that open the active branch. Messages with no content for a
+    model do not end that sequence."""
     recounted_seq: int = 0
     """The newest message at the last change of the model. Messages up to here have the token counts
     of another model in the history, and so may past windows."""
     grown_seq: int = 0
-    """The newest message that was ever replaced."""
+    """The newest message that was updated after it was appended, as a streaming answer is."""
     overlapped_seq: int = 0
-    """The same for those that were replaced behind a newer one."""
+    """The newest message that was updated when it was no longer at the end of the window."""
     questions: tuple[tuple[int, int], ...] = ()
     """(seq, version) of the newest messages that a user has written; see `late_answers`."""
     erasures: tuple[Erasure, ...] = ()
     erased_version: int = 0
     """The context's version after its last erasure."""
     provider_summaries: tuple[int, ...] = ()
-    """The messages with a provider's own summary, which the erasure of an earlier one removes."""
+    """The messages that contain a provider's own summary. Erasing any earlier message removes that
+    summary."""
     preview: Preview = Preview()
     hiding: Hiding | None = None
     derived: DerivedMessages | None = None
@@ -182,29 +187,34 @@ class WindowMeta(msgspec.Struct, array_like=True):
     policy_generation: int = 0
     """The generation of its named policy that last compacted the window."""
     extras: tuple[int, int, int] = (0, 0, 0)
-    """The last three reports of `ReportUsage`; see `calibration`."""
+    """By how many tokens the provider's count exceeded ours, in each of the last three usage
+    reports."""
     run: Run | None = None
     """The newest run of the external compactor, if there was one."""
     preamble: PreambleInfo = PreambleInfo()
-    """Of the instructions and tools in force: its own, or those of its policy."""
+    """The hash and token counts of the instructions and tools in force, whether the context's or
+    its policy's."""
     unsummarized: tuple[Range, ...] = ()
     """Messages that were evicted before the external compactor had replaced them, ascending."""
     trimmed_for: Limits | None = None
-    """Those of the last compaction; None if the window has lost nothing to one."""
+    """The limits for which the window was last compacted, or None if it has lost nothing."""
     by_hand: tuple[Range, ...] = ()
-    """The messages that a client has replaced, ascending. A refill does not bring them back."""
+    """The ascending ranges of messages that a client has replaced. A larger budget does not bring
+    them back."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """The `extras` of other models and preambles, for when these return; the newest last."""
+    """The token count corrections of earlier models, instructions and tools, newest last. They are
+    reused if the context switches back."""
 
     def note_by_hand(self, covers: Range) -> None:
-        """A client has replaced these messages."""
+        """Record that a client has replaced these messages in the window."""
         ranges = merged([*self.by_hand, covers])
+        # Merge the two oldest ranges instead of dropping one, so that no replaced message returns.
         if len(ranges) > REWRITTEN_MAX:
             ranges[:2] = [(ranges[0][0], ranges[1][1])]
         self.by_hand = tuple(ranges)
 
     def give_up(self, first: int, last: int) -> None:
-        """The compactor need not read the messages [first, last] from the history any more."""
+        """Remove the messages [first, last] from those that wait to be summarized."""
         self.unsummarized = tuple(without(self.unsummarized, [(first, last)]))
 
 
@@ -221,7 +231,8 @@ class ArchivePosition(msgspec.Struct, array_like=True):
     """How much of a context an archive has."""
 
     epoch: int = 0
-    """Which archive: the shard's present one if the epochs are equal. See `archived_upto`."""
+    """The number of the archive that this position refers to. The position is valid only while this
+    equals the shard's `archive_epoch`."""
     seq: int = 0
     """The archive has the messages up to here."""
     revision: int = 0
@@ -231,26 +242,29 @@ class ArchivePosition(msgspec.Struct, array_like=True):
 
 
 class SideRows(msgspec.Struct, array_like=True):
-    """The rows that a context has besides its messages. Backups and the archive copy them again
-    when these numbers change."""
+    """Change counters and sizes for a context's instructions, tools, message metadata and files.
+    Backups and the archive copy these rows again when the numbers change."""
 
     preamble_revision: int = 0
-    """The revision that last changed its own preamble; 0 if it never had one."""
+    """The revision that last changed the context's own instructions or tools, or 0 if it never had
+    any."""
     patched_revision: int = 0
     """The revision that last patched the metadata of a message; 0 if none did."""
     patched_bytes: int = 0
-    """Size of the rows with that metadata."""
+    """The total size of the stored changes to message metadata."""
     file_changes: int = 0
-    """How often it has got or lost a file."""
+    """The number of times that a file was added to the context or removed from it."""
     file_bytes: int = 0
     """Size of its files, each counted once."""
 
 
 class ContextMeta(msgspec.Struct, array_like=True):
-    """The part of a record that can be read without the window. Lists of contexts need no more.
+    """A context's settings and counters, which can be read without its window, as for a list of
+    contexts.
 
-    A fork or a restore keeps or resets each group as a whole where it can, so that a new field of
-    a group needs no rule of its own. The groups change in place: see `copy`."""
+    Related fields form nested structs. A fork or a restore keeps or resets each struct as a whole
+    where it can, so a new field needs no rule of its own. The structs are mutable; see `copy`.
+    """
 
     incarnation: int
     config: Config
@@ -268,18 +282,20 @@ class ContextMeta(msgspec.Struct, array_like=True):
     history: HistoryMeta = msgspec.field(default_factory=HistoryMeta)
     window: WindowMeta = msgspec.field(default_factory=WindowMeta)
     opened: list[OpenMessage] = []
-    """Ascending. Some may have timed out."""
+    """The messages that can still be updated, such as streaming answers, in order of seq. Some may
+    have timed out."""
     keys: KeyRange = msgspec.field(default_factory=KeyRange)
     archive: ArchivePosition = msgspec.field(default_factory=ArchivePosition)
     rows: SideRows = msgspec.field(default_factory=SideRows)
     sharing: Sharing = NOT_SHARING
     overridden: Config | None = None
-    """Its own configuration, while `config` has the settings of a call."""
+    """The context's own configuration, saved while the settings of an API call override it in
+    `config`."""
     settings_hash: str = ""
-    """The name that a call has given to the settings in force; empty if none has."""
+    """The client's hash of the settings in force, or empty if it sent none."""
 
     def copy(self) -> "ContextMeta":
-        """A record that shares no group with this one."""
+        """Return a copy that shares no mutable state with the original."""
         groups = "history", "window", "keys", "archive", "rows"
         opened = [replace(each) for each in self.opened]
         return replace(
@@ -303,8 +319,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return self.tree.branch(self.head_seq)
 
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
-        """What is hidden from the model on the branch with this `prompt_seq`; by default on the
-        active one."""
+        """Return the ranges of messages that are hidden from the model. `prompt_seq` is the
+        branch's last opening system message, and defaults to that of the active branch."""
         history = self.history
         if history.hiding is None:
             return []
@@ -321,7 +337,7 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return Branch(self.visible().between(self.sharing.withheld_seq + 1, self.last_seq))
 
     def is_visible(self, seq: int) -> bool:
-        """Whether `visible` has a message. Quick for the newest one."""
+        """Return whether a message is on the active branch and not hidden from the model."""
         is_head = seq == self.head_seq and self.history.hiding is None
         return is_head or seq in self.visible()
 
@@ -332,25 +348,28 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def stable_seq(self) -> int:
-        """The newest message that only a rewrite changes in the window."""
+        """The newest seq, not counting a message that is still streaming at the end of the
+        window."""
         return self.last_seq - bool(self.open_seq)
 
     @property
     def open_seq(self) -> int:
-        """The newest message if it is open and ends the window; else 0. Its saves are no
-        rewrites."""
+        """The seq of the newest message if it can still be updated and ends the window, or else 0.
+        Updating it leaves the rest of the window unchanged."""
         if not self.opened or (last := self.opened[-1]).is_late or self.tree.head is not None:
             return 0
         return last.seq if last.seq == self.last_seq else 0
 
     @property
     def seals_at_ms(self) -> int | None:
-        """When `sealed_seq` grows by a timeout; None if it cannot."""
+        """When the oldest unfinished message times out and becomes final, or None if no message can
+        time out."""
         first = self.opened[0] if self.opened else None
         return first.saved_at_ms + OPEN_MS if first and first.seq < self.last_seq else None
 
     def open_message(self, seq: int, now_ms: int = 0) -> OpenMessage | None:
-        """Message `seq` if it is open, and has not timed out by `now_ms`."""
+        """Return the state of message `seq` if it can still be updated at `now_ms`, or else
+        None."""
         for each in self.opened:
             if each.seq == seq and not each.has_timed_out(self.last_seq, now_ms):
                 return each
@@ -358,7 +377,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
 
 def extra_tokens(meta: ContextMeta) -> int:
-    """What providers count more than the messages of the window."""
+    """Return the tokens that a request needs besides its messages: instructions, tools, the chat
+    template and the correction from usage reports."""
     return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
 
 
@@ -368,15 +388,16 @@ def opening_tokens(config: Config) -> int:
 
 
 def calibration(meta: ContextMeta) -> int:
-    """What providers count more than the store: tools that it does not know, and errors of its
-    counts. It is the median of three reports, so that one wrong report changes nothing, and at most
-    `calibration_max`."""
+    """Return how many more tokens the provider counts than we do, because of unknown tools or
+    counting errors. This is the median of three reports, so one wrong report has no effect, limited
+    to `calibration_max`."""
     bound = calibration_max(meta)
     return max(-bound, min(bound, sorted(meta.window.extras)[1]))
 
 
 def calibration_max(meta: ContextMeta) -> int:
-    """Half of what the preamble leaves of the budget."""
+    """Return the largest allowed correction of a token count: half of the budget that remains after
+    the instructions, tools and chat template."""
     return (
         max(
             0,
@@ -389,8 +410,8 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Put a preamble in force. If it is another one and there are messages, the command must
-    rewrite the window (`PreambleInfo.version`)."""
+    """Put instructions and tools in force. If they have changed and the context has messages, the
+    caller must record a new window (see `PreambleInfo.version`)."""
     old, digest = meta.window.preamble, preamble.digest()
     # Earlier reports may contain what the preamble now adds, or the error of what it drops.
     step = abs(preamble.sizes.tokens - old.sizes.tokens)
@@ -401,14 +422,16 @@ def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
 
 
 def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recounted: bool) -> None:
-    """Put a configuration and its preamble in force. `is_recounted`: whether messages have other
-    token counts with it."""
+    """Put a configuration in force, with its instructions and tools. Set `is_recounted` if it
+    changes the token counts of messages."""
     window, before, extras = meta.window, _counted_with(meta), meta.window.extras
     if is_recounted:
         window.extras = (0, 0, 0)  # they belong to the old counts
         meta.history.recounted_seq = meta.last_seq
     meta.config = config
     adopt_preamble(meta, preamble)
+    # A correction is valid for one model and prompt only. Save it in case the context switches
+    # back.
     if (now := _counted_with(meta)) != before:
         earlier = dict(window.earlier_extras)
         window.extras = earlier.pop(now, window.extras)
@@ -417,19 +440,20 @@ def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recoun
 
 
 def _counted_with(meta: ContextMeta) -> int:
-    """A checksum of the settings on which the error of the window's count depends."""
+    """Return a checksum of the model, tokenizer, instructions and tools. A token count correction
+    is valid only while these stay the same."""
     named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
     return crc32(named + meta.window.preamble.digest)
 
 
 def messages_budget(meta: ContextMeta) -> int:
-    """What the budget leaves for the messages of the window, by its own counts."""
+    """Return the part of the token budget that is available for messages."""
     return meta.config.token_budget - extra_tokens(meta)
 
 
 class WindowRecord(msgspec.Struct, array_like=True):
-    """The window in a record. `rewritten` lists the (version, from_seq, to_seq) of rewrites by
-    hand, newest last; rewrites before version `rewritten_floor` are forgotten."""
+    """The stored form of a context's window. `rewritten` lists explicit changes as (version,
+    from_seq, to_seq), newest last. Changes before version `rewritten_floor` are forgotten."""
 
     extents: list[Extent]
     stable_seq: int
@@ -439,20 +463,22 @@ class WindowRecord(msgspec.Struct, array_like=True):
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """Of the first items that stay unloaded when the context is read."""
+    """The totals of the window's leading items, so that a context can be loaded without reading
+    them."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
 
 
 class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message id, kept until purge: the seq and the result's version and estimate."""
+    """What is stored for a message id, so that a retried append gets its original result: the seq,
+    version and token estimate. It is kept until the context is purged."""
 
     seq: int
     version: int
     estimate: int
     digest: bytes
-    """The digest of the message, and what `message_ids.with_former` adds if it has replaced
-    others."""
+    """The hash of the message, followed by those of its earlier revisions; see
+    `message_ids.with_former`."""
 
 
 class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -469,7 +495,8 @@ class Record(msgspec.Struct, array_like=True):
     meta: ContextMeta
     window: msgspec.Raw
     unsealed: Sequence[CopiedMessage] = ()
-    """The messages after `sealed_seq`. Only in an archive, which has no rows for them."""
+    """The messages from the first unfinished one on. Set only in the archive, which has no rows for
+    them yet."""
 
 
 class DecodedRecord(NamedTuple):
@@ -506,17 +533,18 @@ def rowid(ordinal: int, seq: int) -> int:
 
 
 CONTEXT_BYTES = 1024
-"""What a context counts for its id and its record; see `context_size_bytes`."""
+"""The fixed overhead that each context counts towards storage limits, for its id and record."""
 
 HISTORY_TOKENS_MAX = 2**53 - 1
-"""Where `HistoryMeta.tokens` stops. Clients may give any count, and the database has 64 bits."""
+"""The cap on a history's token total. Clients may supply any count, but the database has 64-bit
+integers."""
 
 POOR_CACHE_TOKENS_MIN = 50_000
-"""With less input, a poor cache has not cost much."""
+"""The billed input tokens below which a low prompt cache hit rate costs too little to report."""
 
 REWRITTEN_MAX = 256
-"""Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
-before the oldest is a conflict."""
+"""The maximum number of explicit window changes whose ranges a context remembers. An `if_version`
+older than all of them is a conflict."""
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
@@ -530,8 +558,8 @@ class KeyRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Epoch(NamedTuple):
-    """While a context's epoch is the same, the first `sealed_count` items of its window have only
-    grown at their end. All replicas agree on it, also after a restart."""
+    """Identifies a period in which a window's finalized items were only appended to. All replicas
+    agree on it, even after a restart."""
 
     incarnation: int
     rewritten_version: int
@@ -553,7 +581,7 @@ class Context:
     tail: list[MessageRow] = field(default_factory=list)
     plan: Plan | None = None
     preamble: Preamble = NO_PREAMBLE
-    """Its own instructions and tools. They have a row of their own."""
+    """The context's own instructions and tools, which are stored in a separate row."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
     """The files of its messages, by digest. They have rows of their own."""
     _terms: tuple[object, frozenset[int]] | None = None
@@ -572,12 +600,14 @@ class Context:
 
     @property
     def sealed_count(self) -> int:
-        """The number of the window's first items that stay as they are during this `epoch`."""
+        """The number of leading window items that are final until the next compaction or other
+        rewrite."""
         return self.window.sealed_count(self.meta.open_seq)
 
     @property
     def tail_from(self) -> int:
-        """The seq of the first message in `tail`; `last_seq + 1` if it is empty."""
+        """The seq of the first of the recent messages kept in memory, or `last_seq + 1` if there
+        are none."""
         return self.meta.last_seq - len(self.tail) + 1
 
     @property
@@ -586,11 +616,12 @@ class Context:
         return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail))
 
     def recent_row(self, seq: int) -> BodyInfoRow:
-        """A message of `tail`."""
+        """Return the row of a recent message that is still in memory (`tail`)."""
         return seq, *self.tail[seq - self.tail_from][1:]
 
     def seal_overdue(self, now_ms: int) -> None:
-        """Seal the messages that have timed out, or that too much follows."""
+        """Finalize the unfinished messages that have timed out, or are followed by too many
+        messages or bytes."""
         meta, first, size = self.meta, self.meta.last_seq, 0
         while first > max(meta.sealed_seq, meta.last_seq - FOLLOWERS_MAX):
             if (size := size + len(self.recent_row(first)[1])) > FOLLOWER_BYTES_MAX:
@@ -603,7 +634,8 @@ class Context:
         ]
 
     def index_terms(self) -> frozenset[int]:
-        """Its terms in the index of lists. They are cached while their inputs stay."""
+        """Return the hashes under which the context is indexed for listing. The result is
+        cached."""
         meta, known = self.meta, self._terms
         meta.window.tokens = self.window.tokens
         inputs = meta.metadata, problems(meta)
@@ -612,14 +644,16 @@ class Context:
         return known[1]
 
     def note_stored(self) -> None:
-        """The database has all changes of the context."""
+        """Drop the pending rows from memory, after a flush has written them to the database."""
         self.fresh_ids.clear()
         self.fresh_keys.clear()
+        # The rows from the first open message on stay, because its next save reads them.
         del self.tail[: len(self.tail) - (self.meta.last_seq - self.meta.sealed_seq)]
         self.window.stored_count = self.window.closed_count
 
     def calibrate(self, extra_tokens: int) -> bool:
-        """Note a report; see `calibration`. Returns whether it changes the room for messages."""
+        """Record how many more tokens a provider counted than we did. Return whether that changes
+        the budget for messages."""
         before, window = messages_budget(self.meta), self.meta.window
         window.extras = (*window.extras[1:], extra_tokens)
         is_changed = messages_budget(self.meta) != before
@@ -627,8 +661,8 @@ class Context:
         return is_changed
 
     def mark_stable(self) -> None:
-        """Mark the present items as the prefix that stays until the next rewrite. It ends before
-        the open message, which may still change."""
+        """Mark the window's items as its stable prefix, which plain appends do not change. A
+        streaming message at the end is excluded."""
         self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
 
     def mark_grown(self, version: int, seq: int) -> None:
@@ -638,20 +672,22 @@ class Context:
         self.mark_rewritten(version, seq, seq)
 
     def mark_rewritten(self, version: int, from_seq: int, to_seq: int) -> None:
-        """Remember a rewrite of this range by hand at this version."""
+        """Record that these messages were explicitly changed in the window at `version`, to detect
+        conflicting writes."""
         self.rewritten.append((version, from_seq, to_seq))
         if len(self.rewritten) > REWRITTEN_MAX:
             self.rewritten_floor = self.rewritten.pop(0)[0]
 
     def mark_replaced(self, version: int, from_seq: int, to_seq: int) -> None:
-        """As `mark_rewritten`, and end a run of the compactor for any of these messages."""
+        """Record that these messages were replaced in the window, and cancel any running or pending
+        summary of them."""
         self.mark_rewritten(version, from_seq, to_seq)
         self.meta.window.run = rewritten(self.meta.window.run, (from_seq, to_seq))
         self.meta.window.give_up(from_seq, to_seq)
 
     def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
-        """Whether an item of the range was rewritten by hand after `version`. True if that is
-        forgotten."""
+        """Return whether any of these messages was explicitly changed in the window after
+        `version`. Return True if that version is too old to tell."""
         if version < self.rewritten_floor:
             return True
         return any(
@@ -660,25 +696,27 @@ class Context:
         )
 
     def note_joined(self, count_before: int, left: int = 0) -> None:
-        """Extend the window's extents by the items that joined at the end, so that a record needs
-        no pass over the window between rewrites. `left` items had left the end before."""
+        """Add newly appended items to the window's cached stored form, so that saving it needs no
+        full pass. `left` items are first removed from the end."""
         if (extents := self.window.extents) is not None:
             drop_last(extents, left)
             add_extents(extents, self.window.items_from(count_before))
 
     def window_extents(self) -> list[Extent]:
-        """The extents of the window's items, cached until the next rewrite."""
+        """Return the window in its stored form, as ranges of messages and other items. The result
+        is cached."""
         if self.window.extents is None:
             self.window.extents = to_extents(self.window.items)
         return self.window.extents
 
     def unload_prefix(self, rows: Rows) -> None:
-        """Drop from memory what an append does not need, as far as `rows` can read it again."""
+        """Free the leading window items that appends do not need and that `rows` can read again."""
         self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 
     def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
-        """The bytes to store. `unsealed` is for an archive."""
+        """Encode the context for storage. For the archive, `unsealed` adds the messages that are
+        not final yet."""
         self.meta.window.tokens = self.window.tokens
         window = self.window
         stored = WindowRecord(
@@ -699,13 +737,13 @@ class Context:
 def encode_record(
     meta: ContextMeta, window: WindowRecord, unsealed: Sequence[CopiedMessage] = ()
 ) -> bytes:
-    """The inverse of `read_record`."""
+    """Encode a context's settings, counters and window for storage. `read_record` decodes them."""
     return _encode(Record(meta, msgspec.Raw(_encode_window(window)), unsealed))
 
 
 def exported_record(record: bytes) -> bytes:
-    """A record for a backup or the archive: without the quotes of other contexts, which an erasure
-    could not find there."""
+    """Prepare a context's record for a backup or the archive. Quotes from other contexts are
+    removed, because an erasure could not reach them there."""
     stored = _records.decode(record)
     meta, sharing = stored.meta, stored.meta.sharing
     if sharing == NOT_SHARING:
@@ -715,6 +753,7 @@ def exported_record(record: bytes) -> bytes:
     if blocks := shared_blocks(window.extents):
         meta.window.tokens -= sum([block.tokens for block in blocks])
         window.extents, window.stable_count = without_shared(window.extents, window.stable_count)
+        # The totals and the hash included the removed blocks.
         window.closed, window.prefix_hash = Totals(), b""
         window.rewrites = with_rewrite(window.rewrites, Rewrite(0, meta.last_seq, meta.version))
     return encode_record(meta, window, stored.unsealed)
@@ -731,8 +770,8 @@ def is_over_budget(meta: ContextMeta) -> bool:
 
 
 def problems(meta: ContextMeta) -> list[Attention]:
-    """Why a context needs attention. Its cache is poor if that has served less than half of its
-    input, and the input is so large that the model must have read the window several times."""
+    """Return the reasons why a context needs attention. `poor_cache` means that the prompt cache
+    served less than half of the input, although the window was sent several times."""
     run, used = meta.window.run, meta.history.usage
     billed = sum([each.input_tokens for each in used])
     is_repeated = billed >= max(POOR_CACHE_TOKENS_MIN, 4 * meta.window.tokens)
@@ -745,8 +784,9 @@ def problems(meta: ContextMeta) -> list[Attention]:
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
-    """The size of a context with its `own` preamble, for storage limits and metrics. It is that of
-    one uncompressed copy, so all replicas agree on it, and a restore keeps it."""
+    """Return a context's size for storage limits and metrics, including its `own` instructions and
+    tools. It measures one uncompressed copy, so it is the same on all replicas and after a
+    restore."""
     settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
     return (
         CONTEXT_BYTES
@@ -768,7 +808,8 @@ def read_meta(record: bytes) -> ContextMeta:
 
 
 def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
-    """The last messages in an archived record. Raises `msgspec.MsgspecError`."""
+    """Return the messages that an archived record contains because they were not final yet. Raises
+    `msgspec.MsgspecError`."""
     return _records.decode(record).unsealed
 
 
@@ -779,13 +820,13 @@ def read_record(record: bytes) -> DecodedRecord:
 
 
 class RowsGone(Unavailable):
-    """The messages of an unloaded prefix are no longer stored: a reader has kept its context while
-    that left memory and changed."""
+    """Messages that a window needs are no longer in the database. This happens if a reader holds on
+    to a context that has since been unloaded and changed."""
 
 
 def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Context:
-    """Read a stored context. The closed items of its window stay unloaded: `rows` reads them when
-    they are needed."""
+    """Load a context from its stored record. The older items of its window are read lazily through
+    `rows`."""
     meta, stored = read_record(record)
     read = partial(_read_items, stored.extents, rows)
     window = Window(
@@ -812,18 +853,18 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
 
 
 class WindowLoad:
-    """Reads the unloaded items of one context's long window. The context may change between two
-    steps, or leave memory."""
+    """Loads a long window in small steps. The context may change or be unloaded between steps."""
 
     def __init__(self) -> None:
         self._epoch: Epoch | None = None
         self._items: list[Item] = []
-        """The first ones of the window in that epoch."""
+        """The leading window items that have been read so far."""
 
     def step(self, context: Context) -> bool:
-        """Returns whether `context.window.items` has at most `LONG_ITEMS` left to read. Raises
-        `RowsGone`."""
+        """Read the next batch of window items. Return True once few enough remain to be read at
+        once (`LONG_ITEMS`). Raises `RowsGone`."""
         window, unloaded = context.window, context.window.unloaded
+        # A rewrite since the last step invalidates the items that were read.
         if context.epoch != self._epoch:
             self._epoch, self._items = context.epoch, []
         if not self._items and unloaded.unread_count <= LONG_ITEMS:

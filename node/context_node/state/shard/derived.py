@@ -19,13 +19,14 @@ from context_windows.messages.parts import CALL_AND_RESULT, RESULT
 from context_windows.window.ranges import Range, merged
 
 MADE_FROM: Final = "made_from"
-"""The field of an entry's metadata that has its `sources`."""
+"""The metadata field in which a fact in a user's profile lists its source messages."""
 
 _EARLIER: Final = "earlier_sources"
 """Data of 0.1 has the sources of corrected entries in a second field."""
 
 RANGES_MAX: Final = 64
-"""Beyond so many, the oldest ranges are joined with all that is between them."""
+"""The maximum number of ranges of derived messages per context. Beyond it, the two oldest ranges
+are merged."""
 
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
 _SIGN: Final = "[history: "
@@ -38,11 +39,11 @@ _DEPTH_MAX: Final = 6
 
 
 class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
-    """Where a context may have such messages."""
+    """The seq ranges in which a context may have messages that copy text from other messages."""
 
     ranges: tuple[Range, ...] = ()
     has_others: bool = False
-    """Whether one of them may name another context."""
+    """Whether any derived message may have its source in another context."""
 
     def with_message(self, seq: int, body: bytes) -> "DerivedMessages":
         first, *rest = merged([*self.ranges, (seq, seq)])
@@ -53,12 +54,14 @@ class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
 
 
 def may_be_derived(body: bytes) -> bool:
-    """A quick test of a message's JSON."""
+    """Check, without parsing, whether a message may contain text from other messages. False
+    positives are possible."""
     return b"[history: " in body or _FIELD in body
 
 
 def named_sources(body: bytes, own_id: str) -> set[Source]:
-    """What the message with this JSON, in the context `own_id`, was made from."""
+    """Return the messages that a message names as its sources. `own_id` is the id of its
+    context."""
     if not may_be_derived(body):
         return set()
     message = msgspec.json.decode(body)
@@ -73,16 +76,16 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
 
 
 def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
-    """Whether a message of the context `own_id` must be erased, because the context of its source
-    has just lost these messages, or with 0 all. An entry of a profile may come from any message up
-    to its source."""
+    """Return whether a derived message in context `own_id` must be erased with its `source`.
+    `erased` has the erased seqs of the source's context, where 0 means all."""
+    # A fact in a profile may come from any message up to its source.
     if is_profile(own_id):
         return any(seq <= source.seq for seq in erased)
     return 0 in erased or source.seq in erased
 
 
 def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
-    """The sources in the metadata of a profile's message."""
+    """Return the source messages of a fact in a user's profile."""
     found = list[Source]()
     for field in _EARLIER, MADE_FROM:
         with suppress(msgspec.ValidationError):  # An app has written something else there.

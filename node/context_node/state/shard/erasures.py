@@ -18,11 +18,11 @@ from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, enco
 from context_windows.window.items import Info
 
 ERASED_DIGEST: Final = bytes(16)
-"""Takes the place of the digest of a message id or an idempotency key, which would confirm a guess
-of the text. It matches every request, so a retry gets its first result and stores nothing."""
+"""Replaces the stored hash of erased content, which could otherwise confirm a guess of the text. It
+matches every request, so a retry gets its original result and stores nothing."""
 
 _KEPT: Final = ("seq", "revision", "parent", "id", "role")
-"""The members of a message that say where it stands, and nothing of its content."""
+"""The fields that an erased message keeps. They reveal nothing of its content."""
 
 _NO_TEXT: Final = {"type": "text", "text": ""}
 
@@ -34,9 +34,10 @@ class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     seq: int
     revision: int
-    """The context's revision after it. An archive with an earlier one still has the text."""
+    """The context's revision after the erasure. An archive at an earlier revision still has the
+    text."""
     is_whole: bool = True
-    """If not, the message has only lost the summaries of a provider."""
+    """Whether the whole message was erased, and not just a provider's summary in it."""
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
@@ -45,7 +46,7 @@ def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
 
 
 def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
-    """What the erasures leave of a message; the message itself if they take nothing from it."""
+    """Return a message with the erasures applied, or the same object if none affects it."""
     kinds = [each.is_whole for each in erasures if each.seq == message.seq]
     if not kinds:
         return message
@@ -56,13 +57,14 @@ def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessa
 def all_redacted(
     messages: Sequence[StoredMessage], erasures: Sequence[Erasure]
 ) -> list[StoredMessage]:
-    """`redacted` of each message."""
+    """Return the messages with the erasures applied."""
     seqs = {each.seq for each in erasures}
     return [redacted(each, erasures) if each.seq in seqs else each for each in messages]
 
 
 def omitted(message: StoredMessage) -> StoredMessage:
-    """What a fork has of a message of another branch: a tombstone without an id."""
+    """Return the placeholder that a fork stores for a message of another branch: a tombstone
+    without an id."""
     return _tombstone(message, [name for name in _KEPT if name != "id"])
 
 
@@ -76,7 +78,8 @@ def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMes
 
 
 def _without_summaries(message: StoredMessage) -> StoredMessage:
-    """Each summary becomes an empty text, because windows name parts by their position."""
+    """Replace a provider's summaries in a message by empty text parts. They cannot be removed,
+    because windows refer to parts by position."""
     body, info = _decode(message.body), info_decoder.decode(message.info)
     parts, tokens = list(info.parts), info.tokens
     for position, part in enumerate(info.parts):

@@ -1,8 +1,9 @@
-"""The files of a shard: the commands that store their contents, and what contexts keep of them.
+"""The state of a shard's files, and the commands that store them.
 
-A content is stored once in a shard, under its SHA-256. It stays while a context holds the file or
-an upload has it. Replicas remove other contents at different times, so no command asks whether a
-content is stored: an upload always sends all of it (W5). That also shows no key what others have.
+A file is stored once per shard, under its SHA-256, for as long as a context or an upload refers to
+it. Replicas delete unused files at different times, so no command may depend on whether a file is
+stored: an upload always sends all of it (W5). This also keeps tenants from learning what others
+have stored.
 """
 
 from dataclasses import dataclass, field
@@ -16,48 +17,50 @@ class HeldFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     size_bytes: int
     media_type: str
-    """As in the first message that had the file."""
+    """The media type given by the first message that contained the file."""
     seqs: tuple[int, ...]
-    """The messages that have it, ascending; at least one."""
+    """The messages that contain the file, in ascending order. Never empty."""
 
 
 CHUNK_BYTES: Final = 128 << 10
-"""Size of each chunk of a content but the last. It is part of the format of the state."""
+"""The size of each chunk of a file except the last. It is part of the storage format."""
 
 
 class Upload(msgspec.Struct, array_like=True):
-    """What one request sends ahead: the contents for its messages, or the rows of a load."""
+    """Tracks the data that a request sends before its final command: the files of its messages, or
+    the rows of a context that is being copied."""
 
     context_id: str
-    """Empty for the restore of a backup."""
+    """The context that the data is for. Empty when a backup is restored."""
     chunks: dict[bytes, int] = {}
-    """By digest, the number of chunks that have arrived."""
+    """The number of chunks received so far, by file digest."""
     parts: int = 0
     """The number of `LoadPart`s that have arrived."""
     ordinal: int = 0
-    """Of the context whose rows are arriving; 0 if there is none."""
+    """The number within the shard of the context whose rows are arriving, or 0 if there is none."""
     last_seq: int = 0
-    """The newest message among these rows."""
+    """The seq of the last message received so far."""
     source_id: str = ""
-    """Of a fork, so that an erasure in the source can cancel the copy."""
+    """The id of the context being forked, so that an erasure in it can cancel the copy."""
 
 
 class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
-    """Add chunk `number`, from 0, of a content to an upload. The first chunk begins the upload."""
+    """Add a chunk of a file to an upload. Chunks are numbered from 0, and the first one begins the
+    upload."""
 
     at_ms: int
     upload: bytes
-    """A random name."""
+    """The upload's random id."""
     context_id: str
     digest: bytes
     size_bytes: int
-    """Of the whole content."""
+    """The size of the whole file."""
     number: int
     data: bytes
 
 
 class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"):
-    """Forget an upload. Its rows go, and those of its contents that no message has taken."""
+    """End an upload, and delete any of its rows and files that no context uses."""
 
     at_ms: int
     upload: bytes
@@ -65,7 +68,8 @@ class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"
 
 
 class MoveFile(msgspec.Struct, frozen=True, array_like=True, tag="file-move/1"):
-    """The object storage has a content under this name, so its chunks may go."""
+    """Record that a file is in object storage under `name`, so that its local chunks can be
+    deleted."""
 
     at_ms: int
     digest: bytes
@@ -80,11 +84,12 @@ class FileChanges:
     """Changes of files that are applied but not yet in the database."""
 
     chunks: dict[tuple[bytes, int], bytes] = field(default_factory=dict)
-    """By digest and number."""
+    """New chunks, by file digest and chunk number."""
     held: dict[tuple[int, bytes], HeldFile | None] = field(default_factory=dict)
-    """By ordinal and digest. None: the context no longer holds the file."""
+    """Changed file references, by context number and file digest. None removes the reference."""
     objects: list[tuple[bytes, str | None]] = field(default_factory=list)
-    """(digest, name of its object), oldest first. None: the chunks replace the object."""
+    """(file digest, name in object storage), oldest first. A name of None means that the file is
+    stored locally."""
     released: set[bytes] = field(default_factory=set)
     """Digests whose chunks or object may no longer be needed."""
 
@@ -93,12 +98,13 @@ class FileChanges:
 
 
 def chunk_count(size_bytes: int) -> int:
-    """The number of chunks of a content."""
+    """Return the number of chunks in a file of this size."""
     return -(-size_bytes // CHUNK_BYTES)
 
 
 def split_chunks(digest: bytes, start: int, data: bytes) -> list[tuple[bytes, int, bytes]]:
-    """(digest, number, data) for bytes of a content from `start` on, where a chunk begins."""
+    """Split part of a file into (digest, chunk number, data). The offset `start` must be at a chunk
+    boundary."""
     return [
         (digest, (start + at) // CHUNK_BYTES, data[at : at + CHUNK_BYTES])
         for at in range(0, len(data), CHUNK_BYTES)

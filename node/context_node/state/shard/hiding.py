@@ -20,30 +20,33 @@ from context_windows.window.extents import Edited, Extent, Listed, Recalled, Sum
 from context_windows.window.ranges import Range, merged, without
 
 RANGES_MAX = 1_000
-"""Maximum number of a context's ranges of hidden messages, revision 1. Each takes about 12 bytes of
-the record."""
+"""The maximum number of ranges of hidden messages per context, since revision 1 of the state
+machine. Each takes about 12 bytes of the context's record."""
 
 UNDONE_MAX = 64
-"""Number of periods that `Hiding.undone` remembers."""
+"""The number of past periods with hidden messages that a context remembers."""
 
 
 class Hidden(NamedTuple):
-    """The messages from `first` to `last`."""
+    """An inclusive range of messages that are hidden from the model."""
 
     first: int
     last: int
     version: int
-    """The context's version since which they are hidden. Later summaries were made without them."""
+    """The context's version at which the messages were hidden. Later summaries do not include
+    them."""
     newest_seq: int = 0
-    """The same for the summaries of a provider in messages after this one."""
+    """The newest seq when the messages were hidden. A provider's summary in a later message does
+    not include them."""
 
 
 class Hiding(msgspec.Struct, frozen=True, array_like=True):
-    """What a context hides."""
+    """The messages of a context that are hidden from the model."""
 
     hidden: tuple[Hidden, ...] = ()
     cleared: tuple[Hidden, ...] = ()
-    """From message 1 on, without gaps. The system messages at the beginning stay visible."""
+    """The messages hidden by clearing the context, contiguous from seq 1. The opening system
+    messages stay visible."""
     undone: tuple[Range, ...] = ()
     """The versions whose windows may lack messages that are visible again."""
 
@@ -55,6 +58,7 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def with_hidden(self, ranges: Sequence[Range], version: int, newest_seq: int = 0) -> "Hiding":
         new = [Hidden(*each, version, newest_seq) for each in without(ranges, spans(self.hidden))]
         hidden = [*self.hidden, *new]
+        # Adjacent messages that one request hides share a range, since ranges are limited.
         if new and self.hidden and self.hidden[-1][1:3] == (new[0].first - 1, version):
             hidden[len(self.hidden) - 1 :] = [
                 new[0]._replace(first=self.hidden[-1].first),
@@ -72,7 +76,7 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
             )
 
     def hidden_with(self, seq: int, ranges: Sequence[Range]) -> list[Range]:
-        """Those of these messages that were hidden by the same request as message `seq`."""
+        """Return the messages in `ranges` that were hidden by the same request as message `seq`."""
         versions = [each.version for each in self.hidden if each.first <= seq <= each.last]
         together = spans(each for each in self.hidden if each.version in versions)
         return without(ranges, without(ranges, together))
@@ -82,7 +86,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=hidden, undone=undone)
 
     def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
-        """Cleared up to message `seq`, which may be an earlier one than before, or 0."""
+        """Return a copy in which the context is cleared up to `seq`. A lower seq than before, or 0,
+        shows messages again."""
         cleared, undone = self._without(self.cleared, [(seq + 1, self.cleared_seq)], version)
         if seq > self.cleared_seq:
             cleared += (Hidden(self.cleared_seq + 1, seq, version, newest_seq),)
@@ -93,7 +98,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def _without(
         self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
     ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
-        """The entries without these messages, and `undone` after that."""
+        """Remove `ranges` from the hidden `entries`. Return the remaining entries and the new value
+        of `undone`."""
         kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
         for each in entries:
             rest = without([each[:2]], ranges)
@@ -103,7 +109,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
 
     def up_to(self, last_seq: int, version: int) -> "Hiding":
-        """For a copy that ends at this message, and gets its first window at `version`."""
+        """Return the hidden ranges for a copy of the context that ends at `last_seq` and gets its
+        first window at `version`."""
 
         def cut(entries: Iterable[Hidden]) -> tuple[Hidden, ...]:
             return tuple(
@@ -116,8 +123,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return Hiding(cut(self.hidden), cut(self.cleared), tuple(undone))
 
     def on_branch(self, prompt_seq: int, provider_summaries: Sequence[int]) -> list[Hidden]:
-        """All that is hidden on a branch; both arguments as in `HistoryMeta`. A message with a
-        provider's summary of hidden messages is hidden with them."""
+        """Return all hidden ranges on a branch whose opening system messages end at `prompt_seq`. A
+        message that contains a provider's summary of hidden messages is hidden too."""
         entries = [*self.hidden]
         for each in self.cleared:
             if each.last > prompt_seq:
@@ -131,7 +138,7 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
 
 def spans(hidden: Iterable[Hidden]) -> list[Range]:
-    """The messages of these entries, as ascending ranges."""
+    """Merge the hidden messages into ascending seq ranges."""
     return merged([each[:2] for each in hidden])
 
 
@@ -148,10 +155,10 @@ def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
 def without_derived(
     extents: Sequence[Extent], hidden: Sequence[Hidden], provider_summaries: Sequence[int] = ()
 ) -> tuple[list[Extent], list[Range]]:
-    """The extents of a window without the texts that were made from hidden messages, and the
-    messages for which the lost summaries stood. The hidden messages themselves stay."""
+    """Remove the summaries, quotes and notes made from hidden messages from a stored window, but
+    not those messages themselves. Also return the ranges that the removed summaries covered."""
     gone, held = Branch(spans(hidden)), Branch(held_ranges(extents))
-    # What stood before a provider's summary has had no cost, so it must return with one.
+    # Messages before a provider's summary count as zero tokens. Without it, they count again.
     lost = [(1, seq) for seq in provider_summaries if seq in gone and seq in held]
     is_discounted, kept = bool(lost), list[Extent]()
     for extent in extents:

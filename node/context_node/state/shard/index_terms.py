@@ -1,8 +1,8 @@
-"""The terms under which the index of lists has a context, and those that a list looks up.
+"""Computes the index terms by which lists of contexts are filtered.
 
-A term is a 64-bit hash, so the index has no values of metadata. A context has a term for each
-scalar top-level field of its metadata, some prefixes of its id, and each problem. They are few,
-because a flush moves all entries of a context that has a new message.
+A term is a 64-bit hash, so the index contains no metadata values. A context has a term for each
+scalar top-level metadata field, for some prefixes of its id, and for each reason why it needs
+attention. Terms are kept few, because a new message moves all of a context's index entries.
 """
 
 import math
@@ -14,16 +14,16 @@ from typing import Any, Final
 import msgspec
 
 EVERY: Final = 0
-"""The term of all contexts."""
+"""The index term that every context has."""
 
 WIDE: Final = 1
-"""The term of contexts with more than `FIELDS_MAX` scalar fields, in place of those of their
-metadata. A list by metadata reads these contexts."""
+"""The index term for contexts with too many metadata fields to index (`FIELDS_MAX`). A list that
+filters by metadata must check each of these contexts."""
 
 FIELDS_MAX: Final = 32
 
 COLONS_MAX: Final = 3
-"""A prefix is indexed if it ends with one of this many first colons, or with the first
+"""A context id is indexed by its prefix up to each of this many colons, and up to its first
 separator."""
 
 _SEPARATOR: Final = re.compile(r"[._:~@-]")
@@ -33,7 +33,8 @@ _NUMBER_CHARS_MAX: Final = 400
 
 
 def index_terms(context_id: str, metadata: bytes, problems: Sequence[str] = ()) -> frozenset[int]:
-    """All terms of a context. `metadata` is a JSON object."""
+    """Return the hashes under which a context is indexed for listing. `metadata` is a JSON
+    object."""
     terms = [EVERY, *map(prefix_term, indexed_prefixes(context_id)), *map(problem_term, problems)]
     fields = [
         (name, text)
@@ -71,7 +72,8 @@ def scalar_text(value: Any) -> str | None:
 
 
 def number_text(text: str) -> str:
-    """The `scalar_text` of the JSON number `text`; `text` itself if it is no number."""
+    """Normalize the spelling of a JSON number, such as "1.0" to "1". Other text is returned
+    unchanged."""
     found = _NUMBER.fullmatch(text) if len(text) <= _NUMBER_CHARS_MAX else None
     if found is None:
         return text
@@ -81,17 +83,18 @@ def number_text(text: str) -> str:
 
 
 def field_term(name: str, text: str) -> int:
-    """The term of contexts whose field `name` has this `scalar_text`."""
+    """Return the index term for contexts whose metadata field `name` has the value `text`."""
+    # The length keeps ("ab", "c") apart from ("a", "bc").
     return _term(f"field {len(name)} {name}{text}")
 
 
 def prefix_term(prefix: str) -> int:
-    """The term of contexts with this one among their `indexed_prefixes`."""
+    """Return the index term for contexts whose id begins with `prefix`."""
     return _term(f"prefix {prefix}")
 
 
 def problem_term(problem: str) -> int:
-    """The term of contexts that need attention for this reason."""
+    """Return the index term for contexts that need attention for this reason."""
     return _term(f"problem {problem}")
 
 

@@ -15,26 +15,29 @@ from context_windows.formats.reading.usage import TokenUsage
 DAY_MS: Final = 86_400_000
 
 REPORTS_MAX, REPORT_BYTES = 256, 8
-"""A shard remembers the idempotency keys of so many reports, each by a hash of this size."""
+"""The number of usage reports whose idempotency keys a shard remembers, and the size of each key's
+hash."""
 
 Purpose = Literal["answer", "summary"]
 
 
 class Charge(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One call of a model."""
+    """The token usage of one model call, and who pays for it."""
 
     at_ms: int
     payer: Payer
     usage: TokenUsage
     left_out_tokens: int = 0
-    """By how much its window was shorter than its history."""
+    """The tokens saved by sending the window instead of the whole history."""
     purpose: Purpose = "answer"
     calls: int = 1
-    """0 for what a later revision of a message adds to its usage."""
+    """The number of model calls to count: 1, or 0 if this only updates the usage of an earlier
+    call."""
 
 
 class NoteUsage(msgspec.Struct, frozen=True, array_like=True, tag="charge/1"):
-    """Add a call that no stored message has. Applying sets the time of `charge`."""
+    """Record the usage of a model call that belongs to no stored message. Its time is set when the
+    command is applied."""
 
     at_ms: int
     charge: Charge
@@ -48,6 +51,7 @@ def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
 
 
 def with_report(known: bytes, key: str) -> bytes | None:
-    """The hashes of the newest keys with one more; None if they have it."""
+    """Add an idempotency key to `known`, the concatenated hashes of recent keys. Return None if it
+    is already there."""
     digest = blake2b(key.encode(), digest_size=REPORT_BYTES).digest()
     return None if digest in known else (known + digest)[-REPORTS_MAX * REPORT_BYTES :]

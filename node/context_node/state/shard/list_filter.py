@@ -1,7 +1,6 @@
-"""Which contexts a list has, and in which order: as a test of one context, and as searches of the
-index.
+"""Filters and orders lists of contexts, either by testing one context or by index lookups.
 
-Invariant: each context that `matches` has all terms of one of the `searches`.
+Invariant: every context that `matches` is found by one of the `searches`.
 """
 
 from typing import Any, NamedTuple
@@ -14,22 +13,23 @@ from context_node.state.shard.context import STATUSES, ContextMeta, problems
 from context_node.state.shard.sharing import is_profile
 
 CHECKPOINTS_SIGN = "~langgraph:"
-"""The text in the ids of the contexts in which the Python client keeps LangGraph's checkpoints."""
+"""Marks the ids of the contexts in which the Python client stores LangGraph's checkpoints."""
 
 Position = tuple[int, str]
-"""Where a context is in a list, which is in ascending order: the negative of the time that orders
-the list (Unix milliseconds; 0 in a list by id), and the id."""
+"""A context's sort key in a list: the negated time in Unix milliseconds (0 when sorting by id), and
+the id."""
 
 
 class Search(NamedTuple):
-    """The contexts that have all `terms`. If not `is_exact`, some may not match the filter."""
+    """An index lookup for the contexts that have all `terms`. Unless `is_exact`, its results must
+    still be checked against the filter."""
 
     terms: tuple[int, ...]
     is_exact: bool
 
 
 class ListFilter:
-    """The conditions of a request."""
+    """The filter of a request that lists contexts."""
 
     def __init__(self, request: ListContexts) -> None:
         self.order = request.order
@@ -61,7 +61,8 @@ class ListFilter:
         return bool(request.metadata) and is_profile(context_id)
 
     def searches(self) -> list[Search]:
-        """What to look up. The caller also compares `statuses` and `prefix`."""
+        """Return the index lookups that find all matching contexts. The caller must still check
+        `statuses` and `prefix`."""
         request, is_exact = self._request, True
         problem = [terms.problem_term(request.attention)] if request.attention else []
         if not request.metadata:
@@ -75,6 +76,7 @@ class ListFilter:
                 spellings = [[terms.field_term(name, each)] for each in (text, number)]
                 is_exact = False
         narrow = [Search((*spelling, *fields), is_exact) for spelling in spellings]
+        # The metadata of a context with very many fields is not indexed, so it may always match.
         return [*narrow, Search((terms.WIDE,), False)]
 
 

@@ -11,11 +11,11 @@ from context_node.state.api.patched_metadata import PatchedRow, row_bytes
 from context_node.state.shard.file_state import HeldFile, Upload
 
 ROW_BYTES = 50
-"""The usual size of the row of an id or a key."""
+"""The typical size of the row of a message id or an idempotency key."""
 
 PART_MESSAGES_BYTES_MAX = 2 << 20
-"""Maximum size of the messages of a part after decompression, without its last one. A flush
-unpacks and indexes them in one step."""
+"""The maximum uncompressed size of the messages that one log entry copies into a shard, not
+counting the last message. A flush unpacks and indexes them in one step."""
 
 IdRow = tuple[bytes, int, int, int, bytes]
 """(hash of a message id, seq, version, estimate, digest)."""
@@ -25,16 +25,19 @@ KeyRow = tuple[bytes, int, int, bytes, bytes]
 
 
 class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Turns the rows that were loaded into a context."""
+    """The last piece of a context that is copied into a shard: its id, record, instructions, tools
+    and list of files."""
 
     id: str
     record: bytes
     preamble: bytes = b""
     """Its own instructions and tools as they are stored, if it has any."""
     files: list[tuple[bytes, HeldFile]] = []
-    """With their digests. The batches up to here have all their chunks, but for `lost_files`."""
+    """The context's files with their digests. All chunks have been sent by now, except for
+    `lost_files`."""
     lost_files: list[bytes] = []
-    """The digests of those that a backup lacks. They have no chunk, and read as corrupt."""
+    """The digests of files that are missing from the backup. Reading such a file reports it as
+    corrupt."""
 
 
 class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -42,20 +45,21 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     first_seq: int = 0
     messages: list[bytes] = []
-    """Packed, from `first_seq` on."""
+    """Consecutive messages in their stored form, starting at `first_seq`."""
     ids: list[IdRow] = []
     keys: list[KeyRow] = []
     rewrites: list[tuple[int, bytes]] = []
-    """(version, record)."""
+    """The context's past windows, as (version, record)."""
     end: ContextEnd | None = None
-    """Only in a backup, whose records are final. Other loads end with a `Completion`."""
+    """Completes a context from a backup. Forks and restores from the archive use a `Completion`
+    instead."""
     patched: list[PatchedRow] = []
-    """A later row replaces an earlier one with the same seq."""
+    """Changes to message metadata. A later row replaces an earlier row with the same seq."""
     chunks: list[tuple[bytes, int, bytes]] = []
-    """(digest, number, data) of files."""
+    """File chunks, as (file digest, chunk number, data)."""
 
     def size_bytes(self) -> int:
-        """About the size of its encoding."""
+        """Estimate the encoded size of the batch."""
         size = ROW_BYTES * (1 + len(self.ids) + len(self.keys)) + sum(map(len, self.messages))
         size += sum([len(record) for _, record in self.rewrites])
         size += sum([row_bytes(row.members) for row in self.patched])
@@ -64,8 +68,8 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class LoadPart(msgspec.Struct, frozen=True, array_like=True):
-    """Part `number` of the load with this name, counted from 1. In the restore of a backup, a part
-    without batches is the last: it opens the shard to clients."""
+    """One part of the rows that a restore or a fork copies into a shard, numbered from 1. When a
+    backup is restored, an empty last part opens the shard to clients."""
 
     name: str
     number: int
@@ -73,7 +77,8 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True):
-    """Ends the load of one context, and says what its window still needs."""
+    """The data that completes a fork or a restore from the archive, and the repairs that the
+    context still needs."""
 
     end: ContextEnd
     patched: tuple[PatchedRow, ...] = ()
@@ -97,41 +102,46 @@ class ShardRestore(msgspec.Struct, frozen=True):
 
 
 class ClusterRestore(msgspec.Struct, frozen=True):
-    """The newest restore of a backup."""
+    """The progress of the latest backup restore, across all shards."""
 
     shards: list[ShardRestore]
-    """By shard."""
+    """The progress of each shard, in order of shard number."""
     kept_policies: list[str] = []
     """Only when a restore begins: policies of the cluster that differ from those of the backup."""
 
 
 class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
-    """Store the next part of a load. The leader has validated the rows, and changed the records for
-    this shard."""
+    """Store the next part of the rows of a restore or a fork. The leader has validated them and
+    adapted them to this shard."""
 
     at_ms: int
     part: LoadPart
     start: Upload | None = None
-    """Begins the load of one context with part 1. `BeginRestore` begins that of a backup."""
+    """Set on part 1 to begin copying a single context. Restoring a backup begins with
+    `BeginRestore` instead."""
 
 
 CANCELLED = "cancelled"
-"""The `backup` of a shard while the contexts of a cancelled restore are removed."""
+"""Takes the place of the backup's name while a shard removes the contexts of a cancelled
+restore."""
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
-    """The newest restore of a group. The system group has only `backup`."""
+    """The state of the latest backup restore in a Raft group. The cluster-wide group uses only
+    `backup`."""
 
     backup: str = ""
     is_running: bool = False
     incarnation_base: int = 0
-    """The incarnation of the restored contexts: the time of the restore. Later contexts add their
-    log index to it. So no context has the incarnation that a client knows from another cluster."""
+    """The offset for incarnations, the numbers that tell apart contexts with the same id. It is the
+    time of the restore, so no number from the old cluster is reused. Restored contexts get this
+    value, and later ones add their log index."""
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):
-    """Close a shard to clients. It had no context when `next_ordinal` was its next ordinal. With
-    `CANCELLED` it begins to undo the shard's restore instead."""
+    """Close an empty shard to clients in order to restore a backup. `next_ordinal` detects any
+    context created since the leader checked. If `backup` is `CANCELLED`, begin undoing the restore
+    instead."""
 
     at_ms: int
     backup: str

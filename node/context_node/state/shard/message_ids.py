@@ -19,7 +19,7 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 def known_rows(
     context: Context, messages: Sequence[PreparedMessage], found: Found
 ) -> dict[str, IdRow]:
-    """The rows of those message ids in `messages` that are known."""
+    """Return the stored rows of the ids in `messages` that the context has seen before."""
     return {
         message.id: row
         for message in messages
@@ -31,8 +31,8 @@ def known_rows(
 def first_result(
     tree: Tree, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow]
 ) -> CommandResult:
-    """The result of the first append of these messages. Raises `IdempotencyConflict` for a mixture
-    of known and new ids, different content or a different order."""
+    """Return the original result for a retried append. Raises `IdempotencyConflict` if known and
+    new ids are mixed, or if the content or order differs."""
     revisions: list[IdRow] = []
     for message in messages:
         row = rows.get(message.id) if message.id is not None else None
@@ -57,14 +57,15 @@ def first_result(
 
 
 def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
-    """Other messages may stand between a revised message and one that was appended with it."""
+    """Return whether two messages can have been consecutive in one append. If that append revised
+    the first, other messages may lie between them."""
     is_revised = len(before.digest) > DIGEST_BYTES and before.version == row.version
     return tree.parent(row.seq) == before.seq or (is_revised and before.seq < row.seq)
 
 
 FORMER_MAX = 32
-"""Maximum number of former contents of a message whose retries are recognised. A delta counts as
-one more."""
+"""The maximum number of a message's earlier revisions for which a retry is recognised. A revision
+saved as a delta counts twice."""
 
 DIGEST_BYTES = 16
 _FORMER = Struct(f">{DIGEST_BYTES}sQQ")
@@ -73,27 +74,28 @@ DIGESTS_BYTES_MAX = DIGEST_BYTES + FORMER_MAX * _FORMER.size
 
 
 def is_id_digest(digest: bytes) -> bool:
-    """Whether `find_revision` can read the digest of an `IdRow`."""
+    """Return whether these bytes have a valid length for `IdRow.digest`."""
     return len(digest) <= DIGESTS_BYTES_MAX and len(digest[DIGEST_BYTES:]) % _FORMER.size == 0
 
 
 def with_former(digest: bytes, former: IdRow) -> bytes:
-    """The digest of a message that replaces `former`, followed by the newest former digests with
-    their versions and estimates. A late retry of a former content must not bring it back."""
+    """Return a message's new digest, followed by the digests and results of its recent revisions.
+    These keep a late retry from restoring old content."""
     last = _FORMER.pack(former.digest[:DIGEST_BYTES], former.version, former.estimate)
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
 
 
 def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
-    """The row, in which `find_revision` also finds the content by the delta that made it."""
+    """Add the hash of a delta request to a message id's row, so that a retry of the delta is
+    recognised."""
     own, formers = row.digest[:DIGEST_BYTES], row.digest[DIGEST_BYTES:]
     digests = own + _FORMER.pack(delta_digest, row.version, row.estimate) + formers
     return IdRow(row.seq, row.version, row.estimate, digests[:DIGESTS_BYTES_MAX])
 
 
 def find_revision(row: IdRow, digest: bytes) -> IdRow | None:
-    """The row as it was when the message had the content with this digest; None if it never had, or
-    too long ago. An erased message may have had any content."""
+    """Return a message id's row as it was when the content had this digest, or None if no
+    remembered revision matches. An erased message matches any digest."""
     if row.digest[:DIGEST_BYTES] in (digest, ERASED_DIGEST):
         return row
     for former, version, estimate in _FORMER.iter_unpack(row.digest[DIGEST_BYTES:]):

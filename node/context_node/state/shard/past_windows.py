@@ -31,12 +31,12 @@ from context_windows.window.ranges import Range
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
-"""(seq, body, info) of a message that was appended after a rewrite."""
+"""(seq, body, info) of a message that was appended after a window was recorded."""
 
 
 class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A window after a rewrite. A summary or a block of an earlier version has its body only in the
-    record of that version."""
+    """A snapshot of a window after a compaction or another rewrite. The text of a summary or of
+    recalled quotes is stored only in the snapshot that introduced it."""
 
     last_seq: int
     """The newest message at that time; -1 if the windows up to the next record are unknown."""
@@ -47,18 +47,18 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewritten_version: int = 0
     why: Why = UNCHANGED
     head: int | None = None
-    """As in `Tree`."""
+    """The last message of the branch that was active, or None if that was the newest message."""
     base_version: int | None = None
-    """After a switch of the branch: the version of the rewrite that the window comes from."""
+    """After a branch switch, the version of the past window from which this window was built."""
     uncovered: tuple[Range, ...] = ()
     """The messages whose summaries an erasure has taken from this window, ascending."""
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
-    """The open messages that the window has, or would have if they were not blank."""
+    """The unfinished messages in the window, including any that were left out for being empty."""
     limits: Limits = Limits()
-    """Those for which the window was made."""
+    """The budget and settings for which the window was built."""
     is_trimmed: bool = False
-    """Whether it has lost anything to a compaction."""
+    """Whether compaction had removed anything from the window."""
 
     @property
     def head_seq(self) -> int:
@@ -73,13 +73,14 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 def rewrite_record(
     context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
-    """The present window, directly after a rewrite gave the context its version. It lacks the
-    blocks that quote other contexts. `limits` are the present ones."""
+    """Encode a snapshot of the context's window at its current version, under the current `limits`.
+    Quotes from other contexts are left out."""
     version, window = context.meta.version, context.window
     trimmed_for = context.meta.window.trimmed_for
     own, stable_count = context.window_extents(), window.stable_count
     if context.meta.sharing.received_seq:
         own, stable_count = without_shared(own, stable_count)
+    # A summary's text is stored once, in the record of the version that introduced it.
     extents = [
         msgspec.structs.replace(extent, body=None)
         if isinstance(extent, WithBody) and extent.origin[0] != version
@@ -132,7 +133,8 @@ def restored_record(context: Context) -> bytes:
 
 
 def needed_versions(record: RewriteRecord) -> set[int]:
-    """The versions of the rewrites that have the bodies of this one's summaries."""
+    """Return the versions of the earlier window snapshots that hold the text of this snapshot's
+    summaries."""
     return {
         extent.origin[0]
         for extent in record.extents
@@ -141,9 +143,8 @@ def needed_versions(record: RewriteRecord) -> set[int]:
 
 
 def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> list[Extent]:
-    """The extents of a rewrite's window, with the bodies of all summaries from `others`. A summary
-    whose body is gone is left out: an erasure of several commands has taken it, and has not reached
-    this rewrite, or this fork."""
+    """Return the contents of a window snapshot, with the text of its summaries filled in from
+    `others`. A summary is left out if an erasure that is still in progress has removed its text."""
     bodies = {
         extent.origin: extent.body
         for other in others
@@ -160,7 +161,7 @@ def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> lis
 
 
 def _recounted(body: bytes, tokens: int) -> bytes:
-    """The body of a summary, which a recount may have changed since."""
+    """Return a summary's JSON with its `token_count` set to `tokens`."""
     fields = msgspec.json.decode(body)
     if fields["token_count"] == tokens:
         return body
@@ -184,13 +185,13 @@ def past_window(
     messages: Mapping[int, BodyWithInfo],
     later: Iterable[LaterMessage],
 ) -> PastWindow:
-    """The window at `version`, and the newest seq at that time.
+    """Reconstruct a context's window as it was at `version`.
 
-    `rewrite` is the last one up to `version`, None if there was none. `extents` and `messages` are
-    those of its window. `later` are the messages that came after it, in order; they are read up to
-    the first one that came after `version`.
+    `rewrite` is the last snapshot up to that version, if any, and `extents` and `messages` are its
+    contents. `later` yields the messages appended after it, and is read only as far as needed.
 
-    Raises `VersionGone` if a message was replaced since: only its last revision is stored.
+    Raises `VersionGone` if a message has been updated since, because only its last revision is
+    stored.
     """
     window = Window()
     newest = head = 0
@@ -219,8 +220,8 @@ def past_window(
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
-    """Whether each of these messages can join a window independently of the others: it has no
-    links, is not a late answer, and begins with a part that is not blank."""
+    """Return whether each message can be added to a window independently: it has no tool calls or
+    results, did not arrive out of order, and does not begin with a blank part."""
     for info in infos:
         parts = info.parts
         if not parts or parts[0].blank or info.precedes or not are_plain(parts):

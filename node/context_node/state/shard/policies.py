@@ -52,7 +52,8 @@ class Policy:
     strategy: Strategy
     users: int = 0
     sizes: dict[str, Sizes] = field(default_factory=dict)
-    """Of its preamble, for each tokenizer that one of these contexts has or had."""
+    """The token counts of the policy's instructions and tools, for each tokenizer that its contexts
+    have used."""
 
 
 class StoredPolicy(msgspec.Struct, frozen=True, array_like=True):
@@ -67,13 +68,13 @@ encode_policy = record_encoder(StoredPolicy)
 policy_decoder = msgspec.msgpack.Decoder(StoredPolicy)
 
 _records = WeakValueDictionary[bytes, PolicyRecord]()
-"""By their digests, the records in use. All shards of a node share one object for each."""
+"""Interns policy records by digest, so that all shards of a node share one object per policy."""
 
 
 def parse_policy(
     record: PolicyRecord, users: int = 0, sizes: dict[str, Sizes] | None = None
 ) -> Policy:
-    """The policy of a record. `users`: the number of contexts that refer to it."""
+    """Build a policy from its stored record. `users` is the number of contexts that refer to it."""
     record = _records.setdefault(sha256(msgspec.msgpack.encode(record)).digest(), record)
     return Policy(record, strategy_or_default(record.strategy, record.config), users, sizes or {})
 
@@ -97,15 +98,15 @@ def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
 
 
 def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> Recall | None:
-    """How a context recalls: as it says itself, or as its named policy does."""
+    """Return a context's recall settings, from its inline or its named policy."""
     if spec.ref is None:
         return spec.recall
     return policies[spec.ref].record.recall if spec.ref in policies else None
 
 
 def policy_preamble(ref: str | None, tokenizer: str, policies: dict[str, Policy]) -> Preamble:
-    """The preamble of a named policy, with its sizes for this tokenizer. Raises `Unavailable` if no
-    context of the shard has used the two together, and the proposer has not counted it."""
+    """Return a named policy's instructions and tools, with their token counts. Raises `Unavailable`
+    if they have not been counted with this tokenizer yet."""
     policy = None if ref is None else policies.get(ref)
     if policy is None or not policy.record.preamble:
         return NO_PREAMBLE
@@ -127,8 +128,8 @@ def default_policy(policies: dict[str, Policy]) -> Policy | None:
 
 
 def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[str, Sizes]) -> bool:
-    """In a shard: store the policy if its generation is newer, or add sizes to the present one.
-    Returns whether anything changed. Raises `Unavailable` if `sizes` lacks a tokenizer in use."""
+    """Store a shard's copy of a policy if it is newer, or add token counts to the existing copy.
+    Return whether anything changed. Raises `Unavailable` if `sizes` lacks a tokenizer in use."""
     present = policies.get(record.name)
     if present is None:
         policies[record.name] = parse_policy(record, 0, dict(sizes))
@@ -138,6 +139,7 @@ def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[s
             return False
         present.sizes = sizes | present.sizes
         return True
+    # Replicas cannot count tokens, so a new generation must bring every count that is needed.
     if record.preamble and not present.sizes.keys() <= sizes.keys():
         raise not_counted()
     # Deleted policies without users are kept too. Their generation keeps older copies out.
@@ -147,7 +149,8 @@ def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[s
 
 
 def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int) -> Policy:
-    """In the system group: the policy with its next generation, or `present` if nothing changes."""
+    """Return the updated policy with its next generation number, or `present` if nothing has
+    changed."""
     old = present.record if present is not None else None
     created = old.created_at_ms if old is not None and not old.deleted else clock_ms
     generation = old.generation if old is not None else 0
@@ -159,7 +162,8 @@ def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int)
 
 
 def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
-    """In the system group: the policy, closed to new references. Raises `PolicyNotFound`."""
+    """Return the policy marked as deleted, so that no further context can refer to it. Raises
+    `PolicyNotFound`."""
     if present is None or present.record.deleted:
         raise PolicyNotFound(f"There is no policy {name!r}.", name=name)
     old = present.record
@@ -219,6 +223,7 @@ def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
     policy = policies.get(config.policy.ref or "")
     record, budget = policy.record if policy else None, sources.token_budget
     if budget is None and record is not None and record.token_budget is not None:
+        # One policy serves many models, so its budget may exceed what this model accepts.
         budget = min(record.token_budget, sources.token_limit or record.token_budget)
     derived = derived_trigger(strategy_for(config.policy, policies))
     trigger, target = _ratios(sources, record, derived)
@@ -238,7 +243,7 @@ def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
     if not config.follows_default:
         return config.policy
     default, old = _default_spec(None, policies), policies.get(config.policy.ref or "")
-    # As for those that name it, deleting a policy does not change the windows of live chats.
+    # Deleting a policy must not change the windows of live chats, so they keep following it.
     return config.policy if default.ref is None and old and old.record.deleted else default
 
 
@@ -275,10 +280,12 @@ def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
 def _ratios(
     sources: Sources, record: PolicyRecord | None, derived: float
 ) -> tuple[float | None, float | None]:
-    """Trigger and target ratio, each from the request, the policy or the cluster, in this order. A
-    source that sets the trigger hides the targets of later sources. A target of the policy or the
-    cluster that is not below the trigger (`derived` if there is none) is dropped; only the
-    request's own is refused."""
+    """Return the ratios at which compaction starts (trigger) and stops (target).
+
+    Each comes from the request, the policy or the cluster, in this order. A source that sets the
+    trigger hides the targets of later sources. An inherited target is dropped unless it is below
+    the trigger, which defaults to `derived`.
+    """
     trigger, target = sources.trigger_ratio, sources.target_ratio
     if trigger is not None:
         return trigger, target
@@ -323,8 +330,10 @@ def _first(*values: Any) -> Any:
 def changed_configs(
     meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
 ) -> tuple[Config, Config | None]:
-    """The `config` and the `overridden` of a context after a command. Raises as `first_config`."""
+    """Return the configuration in force after a command, and the context's own configuration if
+    that differs. Raises `PolicyNotFound`, `PolicyDeleted` or `Unprocessable`."""
     own = meta.overridden or meta.config
+    # Only a new reference is checked, because a context may keep a deleted policy.
     if command.policy is not None and command.policy not in (own.policy, meta.config.policy):
         _named(command.policy, policies)
     if command.is_override:
@@ -338,10 +347,11 @@ def changed_configs(
 
 
 def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
-    """Values that the command omits stay, except those that a new model brings."""
+    """Apply a command's settings to a configuration. Omitted values stay, unless they follow the
+    model and the model changes."""
     target = old.target_ratio if command.target_ratio is None else command.target_ratio
     defaults = command.defaults
-    # An alias that comes again without its family keeps it.
+    # Repeating the model's alias without `model_family` keeps the known model.
     sets_model = command.sets_model and (defaults.alias != "" or defaults.model != old.alias)
     follows_budget = sets_model and not old.has_own_budget
     follows_tokenizer = sets_model and not old.has_own_tokenizer
@@ -414,7 +424,7 @@ def changed_metadata(old: bytes, command: PutConfig) -> bytes:
 
 
 def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
-    """The metadata that results from a change. Raises `TooLarge`."""
+    """Return `metadata`, or raise `TooLarge` if it exceeds the size limit."""
     if len(metadata) > rules.metadata_bytes_max:
         raise TooLarge(
             f"metadata would be {len(metadata)} bytes; at most {rules.metadata_bytes_max} are"

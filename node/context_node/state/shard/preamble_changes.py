@@ -1,7 +1,7 @@
-"""How the preamble of a context is stored and changed.
+"""Stores and changes a context's preamble: its instructions and tools.
 
-A preamble is large and rarely changes. So it is stored apart from the context's record, which has
-only its `PreambleInfo`. Applying cannot count tokens, so the proposer does.
+A preamble is large and rarely changes, so it is stored apart from the context's record, which has
+only its `PreambleInfo`. The leader counts its tokens, because the state machine has no tokenizer.
 """
 
 import msgspec
@@ -17,18 +17,19 @@ decode_preamble = msgspec.msgpack.Decoder(Preamble).decode
 
 
 class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What a record knows of the preamble for which its window was last compacted."""
+    """The hash and token counts of the instructions and tools for which a window was last
+    compacted."""
 
     digest: bytes = b""
     sizes: Sizes = Sizes()
     version: int | None = 0
-    """The context has had this preamble since that version. None between a change and the rewrite
-    that the same command makes of it."""
+    """The version since which the context has had these instructions and tools. None while a
+    command has changed them but has not yet recorded the new window."""
 
 
 class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
-    """New settings or sizes for a context's own preamble. None keeps a setting. `sizes` are those
-    of the resulting preamble, which has this `digest`, with this `tokenizer`."""
+    """A change to a context's instructions and tools, where None keeps a value. `digest` and
+    `sizes` describe the result, counted with `tokenizer`."""
 
     instructions: bytes | None
     tools: bytes | None
@@ -41,8 +42,8 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
 def changed_preamble(
     old: Preamble, old_tokenizer: str, change: PreambleChange | None, tokenizer: str
 ) -> Preamble:
-    """A context's own preamble after a PUT that leaves it with `tokenizer`. Raises `Stale` if
-    another command has changed what the proposer counted."""
+    """Return a context's own instructions and tools after a PUT. Raises `Stale` if they or the
+    tokenizer have changed since the leader counted them."""
     if change is None:
         if old and tokenizer != old_tokenizer:
             raise not_counted()

@@ -25,7 +25,7 @@ WATCH_MS: Final = 10 * 60_000
 """Interval at which the leader logs its time, while contexts of the shard can expire."""
 
 GAP_MS: Final = 3 * WATCH_MS
-"""Difference between two such times that means an outage or a jump of the clock."""
+"""A gap between the leader's logged times above which we assume an outage or a clock jump."""
 
 HOLD_MS: Final = 86_400_000
 
@@ -36,21 +36,24 @@ class RetentionState(msgspec.Struct, frozen=True, array_like=True):
     default: str = ""
     """The retention of the cluster; empty without one."""
     watched_at_ms: int = 0
-    """The leader's last time; 0 while no context can expire."""
+    """The time that the leader last logged, or 0 while no context can expire."""
     held_at_ms: int = 0
     """The time of the last restore, outage or jump of the clock."""
 
     def is_plausible(self, now_ms: int) -> bool:
-        """Whether a leader's time follows the last one without a gap."""
+        """Return whether `now_ms` is close enough to the last logged time to rule out an outage or
+        a clock jump."""
         return abs(now_ms - self.watched_at_ms) <= GAP_MS
 
     def held_until_ms(self, duration_ms: int) -> int:
-        """No context with this retention expires earlier."""
+        """Return until when expiry is suspended after a restore, outage or clock jump, for contexts
+        with this retention."""
         return self.held_at_ms + min(duration_ms, HOLD_MS)
 
 
 class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retention/1"):
-    """Log the leader's time and the cluster's retention. `is_used`: any context can expire."""
+    """Log the leader's time and the cluster's default retention. `is_used` says whether any context
+    can expire."""
 
     at_ms: int
     default: str
@@ -58,8 +61,8 @@ class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retentio
 
 
 class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/1"):
-    """Forget all idempotency keys from before `before_ms`, and delete those of the contexts with an
-    ordinal in [first, last]."""
+    """Expire all idempotency keys older than `before_ms`, and delete their rows for the contexts
+    numbered `first` to `last`."""
 
     at_ms: int
     before_ms: int
@@ -68,8 +71,10 @@ class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/
 
 
 def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
-    """The state after the command. It uses the leader's time, because the shard's clock never
-    returns from a wrong time in the future."""
+    """Return the retention state after the leader has logged its time. A gap since the last time
+    suspends expiry."""
+    # Use the leader's time, because the shard's clock stays ahead once a wrong clock has advanced
+    # it.
     now_ms = command.at_ms
     has_gap = state.watched_at_ms and not state.is_plausible(now_ms)
     held_at_ms = now_ms if has_gap else min(state.held_at_ms, now_ms)
@@ -77,7 +82,8 @@ def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
 
 
 def held(state: RetentionState, now_ms: int) -> RetentionState:
-    """The state after a restore."""
+    """Return the retention state with expiry suspended from `now_ms`, as is needed after a
+    restore."""
     return RetentionState(state.default, state.watched_at_ms, max(state.held_at_ms, now_ms))
 
 

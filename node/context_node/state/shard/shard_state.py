@@ -56,7 +56,7 @@ from context_windows.window.ranges import Range, merged
 from context_windows.window.window import Window
 
 KEYS_PER_SWEEP = 32
-"""The rows of a context's forgotten keys are deleted once for this number of new keys."""
+"""A context's expired idempotency keys are deleted each time that it gets this many new keys."""
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
@@ -74,18 +74,20 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     compacted: bool = False
     """Whether the command also rewrote the window."""
     forced: bool = False
-    """Whether only W1 required that rewrite."""
+    """Whether messages were evicted only to stay within the budget (W1), although the policy would
+    have kept them."""
     over_budget: bool = False
-    """Whether the window is at its floor and still above its budget. Metrics do not count this as a
-    compaction."""
+    """Whether the window exceeds its budget although nothing more can be removed. Metrics do not
+    count this as a compaction."""
     grown: bool = False
-    """Whether the first of `bodies` replaces the message with its seq."""
+    """Whether the first message in `bodies` is an update of an existing message."""
     is_delta: bool = False
-    """Whether a delta has replaced it."""
+    """Whether the message was updated by a text delta."""
     metadata: bytes = b""
-    """Of the kind `metadata`: all that message `first_seq` has after a patch, as JSON."""
+    """For a `metadata` event, the message's complete metadata after the patch, as JSON."""
     is_withdrawal: bool = False
-    """Whether the window has lost quotes whose bytes must leave the files too."""
+    """Whether quotes of other contexts were removed from the window, and must be wiped from disk
+    too."""
 
 
 CommandOutcome = tuple[CommandResult, Event | None]
@@ -106,27 +108,31 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """The latest time of a wrong clock: before a `ResetClock`, or of a restored backup."""
+        """The furthest time that a wrong clock has reached, before a clock reset or in a restored
+        backup."""
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
-        """Used in the system group only."""
+        """The cluster's nodes and settings. Only the cluster-wide Raft group uses this."""
         self.erasures: dict[tuple[str, int], None] = {}
         """Purged contexts, as (id, incarnation), that the archive may still hold; oldest purge
         first."""
         self.withdrawals: dict[int, Withdrawal] = {}
-        """By the index of the entry that caused it, what other contexts may still quote and must
-        not."""
+        """The quotes that must still be removed from other contexts, by the index of the log entry
+        that withdrew them."""
         self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """The index of the last `BeginWithdrawal`: by a hash of the scope, and for all others."""
+        """The log index of the last withdrawal of quotes, for recall scopes that have no entry in
+        `withdrawn_indexes`."""
         self.erased_messages = 0
-        """The number of commands that have erased a message. A backup notices them by it."""
+        """The number of message erasures so far. A backup uses it to detect new erasures."""
         self.archive_id = ""
-        """The archive that the contexts' positions refer to; empty before the first."""
+        """The id of the archive that the shard copies to, or empty if it never had one."""
         self.archive_epoch = 0
-        """The number of archives so far. Positions in earlier epochs are void."""
+        """The number of archives that the shard has used. Progress recorded for an earlier archive
+        is ignored."""
         self.has_trimmed = False
-        """Whether messages have left the hot store. The present archive is then their only copy."""
+        """Whether any archived messages were deleted from the nodes, so that the archive has the
+        only copy."""
         self.restore = RestoreProgress()
         self.uploads: dict[bytes, Upload] = {}
         """The uploads that have not ended, by name."""
@@ -134,7 +140,7 @@ class ShardState:
         self.keys_since_ms = 0
         """Idempotency keys from before this time are forgotten in all contexts."""
         self.reports = b""
-        """The newest idempotency keys of `NoteUsage`; see `with_report`."""
+        """The concatenated hashes of the idempotency keys of recent usage reports."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 
@@ -162,6 +168,7 @@ class ShardState:
         `IdempotencyConflict`."""
         if use is None or (row := context.fresh_keys.get(use.key) or found.key) is None:
             return None
+        # Replicas delete expired keys at different times, so finding the row is not enough (W5).
         keys = context.meta.keys
         if row.number < max(keys.first, keys.newest - rules.keys_max + 1):
             return None
@@ -193,8 +200,8 @@ class ShardState:
             self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
-        """Update the number of contexts that refer to each named policy, and note the context's
-        tokenizer in the new one."""
+        """Move a context's reference from the named policy `old` to `new`, and record its tokenizer
+        with the new policy."""
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
             self.changes.touch_policy(self.policies[new].record)
@@ -210,14 +217,15 @@ class ShardState:
         return own.over(policy_preamble(config.policy.ref, config.tokenizer, self.policies))
 
     def checked_preamble(self, config: Config, own: Preamble = NO_PREAMBLE) -> Preamble:
-        """`preamble` for a new configuration. Raises `BudgetTooSmallError` if it leaves no room,
-        and `Unavailable` if that of the policy is not counted."""
+        """Return the instructions and tools for a new configuration. Raises `BudgetTooSmallError`
+        if they leave no room for messages, or `Unavailable` if the policy's tokens are not counted
+        yet."""
         preamble = self.preamble(config, own)
         check_room(preamble.sizes, config.token_budget)
         return preamble
 
     def set_preamble(self, context: Context, own: Preamble) -> None:
-        """Give a context its own preamble. `touch` must follow."""
+        """Set a context's own instructions and tools. The caller must call `touch` afterwards."""
         if own != context.preamble:
             context.preamble = own
             context.meta.rows.preamble_revision = context.meta.revision + 1
@@ -225,7 +233,8 @@ class ShardState:
             self.changes.pending_bytes += len(own.instructions) + len(own.tools)
 
     def plan(self, context: Context, rules: Rules) -> Plan:
-        """The plan for the context's window. Adopts a new generation of its policy."""
+        """Return the budget and strategy for compacting a context's window, after applying any
+        update of its policy."""
         if plan := self.kept_plan(context, rules):
             return plan
         meta, ref = context.meta, context.meta.config.policy.ref
@@ -236,7 +245,7 @@ class ShardState:
         return plan
 
     def kept_plan(self, context: Context, rules: Rules) -> Plan | None:
-        """The plan of the last command, if the next one will use it too."""
+        """Return the context's cached compaction plan, or None if it is missing or out of date."""
         plan = context.plan
         if plan is None or self.follows_newer_policy(context):
             return None
@@ -244,7 +253,8 @@ class ShardState:
         return plan if (plan.items_max, plan.revision) == wanted else None
 
     def live_plan(self, context: Context, rules: Rules) -> Plan:
-        """The plan that the next command will use. Changes nothing."""
+        """Return the compaction plan that the next command will use, without changing the
+        context."""
         meta = self.live_meta(context)
         return self.build_plan(meta.config, messages_budget(meta), rules)
 
@@ -263,7 +273,8 @@ class ShardState:
         return trimmed_for is not None and self.limits(context).outgrows(trimmed_for)
 
     def live_meta(self, context: Context) -> ContextMeta:
-        """A context's `meta`, or a copy with the values of a policy that has changed since."""
+        """Return a context's settings and counters. If its policy has changed, return a copy with
+        the new values."""
         if not self.follows_newer_policy(context):
             return context.meta
         meta = context.meta.copy()
@@ -276,17 +287,19 @@ class ShardState:
         adopt_preamble(meta, self.preamble(meta.config, own))
 
     def needs_settings(self, context: Context) -> bool:
-        """Whether the leader has to put the context's settings in force again, before a call uses
-        it: for a refill, or because another policy has become the default."""
+        """Return whether the leader must reapply a context's settings before using it, because the
+        default policy has changed or evicted messages may fit again."""
         return self.has_new_default(context) or self.needs_refill(context)
 
     def has_new_default(self, context: Context) -> bool:
-        """Whether the context follows the default policy, and that is now another one."""
+        """Return whether the context follows the default policy, and a different policy has become
+        the default."""
         config = context.meta.config
         return followed_spec(config, self.policies) != config.policy
 
     def build_plan(self, config: Config, budget: int, rules: Rules) -> Plan:
-        """The plan for a configuration. `budget` is what it leaves for messages."""
+        """Build the compaction plan for a configuration. `budget` is the number of tokens available
+        for messages."""
         strategy = strategy_for(config.policy, self.policies)
         trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
         revision = rules.compaction_revision
@@ -305,8 +318,8 @@ class ShardState:
     def create(
         self, index: int, context_id: str, config: Config, own: Preamble = NO_PREAMBLE
     ) -> Context:
-        """Create an empty context with its `own` preamble. `index` is that of the log entry, which
-        gives its incarnation."""
+        """Create an empty context with its `own` instructions and tools. The log `index`
+        distinguishes it from earlier contexts with the same id."""
         meta = ContextMeta(
             incarnation=self.restore.incarnation_base + index,
             config=config,
@@ -326,8 +339,8 @@ class ShardState:
         return context
 
     def existing(self, command: ContextCommand, incarnation: int | None = None) -> Context:
-        """The context that a command names, in this `incarnation` if one is given. Raises
-        `ContextNotFound`."""
+        """Return the context that a command names. Raises `ContextNotFound` if it is missing, or if
+        `incarnation` belongs to another context with the same id."""
         context = self.contexts.get(command.context_id)
         if context is None or incarnation not in (None, context.meta.incarnation):
             raise not_found(command.context_id)
@@ -336,10 +349,10 @@ class ShardState:
     def settle(
         self, context: Context, rules: Rules, *, is_changed: bool, is_bound: bool
     ) -> Event | None:
-        """Finish a change of the context that is not a rewrite, and count it.
+        """Finish a change to a context's settings or metadata, and increment its revision.
 
-        Compacts the window if its plan is new: if `is_bound`, or if its policy has a newer
-        generation. `is_changed`: the command has changed the window already.
+        The window is compacted if its limits have changed (`is_bound`) or its policy was updated.
+        `is_changed` says that the command has already changed the window.
         """
         outcome = NOTHING
         is_changed |= self.leave_scope(context)
@@ -354,13 +367,14 @@ class ShardState:
         return event
 
     def recalls_in(self, meta: ContextMeta, scope: RecallScope) -> bool:
-        """Whether a context of its tenant may get quotes from a scope."""
+        """Return whether a context may recall messages from the other contexts in `scope`, which
+        must be of the same tenant."""
         settings = recall_for(meta.config.policy, self.policies)
         return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
 
     def leave_scope(self, context: Context) -> bool:
-        """Remove the quotes of a scope from which the context no longer recalls. Returns whether
-        the window has changed: `note_rewrite` must follow then."""
+        """Remove quotes of other contexts that this context may no longer recall. Return whether
+        the window has changed, in which case the caller must call `note_rewrite`."""
         meta, window = context.meta, context.window
         if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
             return False
@@ -382,15 +396,21 @@ class ShardState:
         is_trimmed: bool = False,
         margin: int | None = None,
     ) -> None:
-        """The window changed before its end: drop its cached extents and store it for `at_version`.
-        `command` is the reason for changes that are not from the compaction; see `Why`.
-        `base_version` is as in `RewriteRecord`. `changed_seq` is the first message behind a change
-        that the window's old and new extents do not show. It has taken out the `hidden` ones.
-        `is_trimmed`: the command itself has left out messages for lack of room. A `margin`
-        of 0 lets any larger budget bring them back: they were left out for new settings only."""
+        """Record that a window has changed other than by growing at its end, and store a snapshot.
+
+        Args:
+            command: The reason to report for changes that compaction did not make.
+            base_version: The version of the past window from which this one was built.
+            changed_seq: The first message after a change that the extents do not show.
+            hidden: The messages that the command has removed because they are hidden.
+            is_trimmed: Whether the command itself has left out messages for lack of room.
+            margin: By how many tokens the budget may grow before evicted messages return.
+        """
         meta, window = context.meta, context.window
         if has_blocks(window.items):
             window.replace_items(without_stale_blocks(window.items))
+        # With new instructions or tools, or nothing to compare with, the whole window counts as
+        # changed.
         if window.extents is None or meta.window.preamble.version is None:
             changed_seq = 0
         before, window.extents = window.extents or [], None
@@ -407,6 +427,7 @@ class ShardState:
             missed = merged([*meta.window.unsummarized, *outcome.unsummarized])
             meta.window.unsummarized = tuple(missed[-UNSUMMARIZED_RANGES_MAX:])
         why = diff_extents(before, context.window_extents(), outcome, command)
+        # Remember the limits, so that a larger budget can bring back what was removed.
         if is_trimmed or (why.compaction and (why.skipped or why.evicted or why.edited)):
             limits = self.limits(context)
             meta.window.trimmed_for = (
@@ -419,7 +440,8 @@ class ShardState:
     def record_window(
         self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
     ) -> None:
-        """Store the present window for `at_version`."""
+        """Store a snapshot of the current window, so that clients can read it later with
+        `at_version`."""
         for opened in context.meta.opened:
             opened.is_recorded = True
         record = rewrite_record(context, self.limits(context), why, base_version)
@@ -427,10 +449,11 @@ class ShardState:
         self.changes.add_rewrite(context, context.meta.version, record)
 
     def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
-        """When a context is purged unless it gets a write; None if never.
+        """Return when a context expires unless it is written to, or None if it never does.
 
-        The leader that proposes a purge is more careful than a replica that `is_applying` one,
-        because that replica must agree with those of 0.2."""
+        Set `is_applying` when applying a purge from the log. That check is less cautious than the
+        leader's, because it must agree with replicas that run 0.2.
+        """
         own, is_old = meta.overridden or meta.config, meta.config.sources is None
         if is_old and is_applying:
             return self._expiry_ms(meta, meta.config, heeds_deletion=False)
@@ -454,6 +477,7 @@ class ShardState:
         if duration_ms is None:
             return None
         changed_ms = 0 if own else retention_changed_ms(config, self.policies)
+        # A changed policy does not purge existing contexts at once, so a mistake can be undone.
         grace_ms = changed_ms + HOLD_MS if changed_ms > meta.created_at_ms else 0
         held_ms = self.retention.held_until_ms(duration_ms)
         return max(meta.updated_at_ms + duration_ms, held_ms, grace_ms)
@@ -464,8 +488,8 @@ class ShardState:
         return expires_at_ms is not None and expires_at_ms <= now_ms
 
     def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
-        """Record that a context is purged, or that it loses message `seq`. A restore repeats
-        this."""
+        """Add the audit event for purging a context, or for erasing its message `seq`. A restore
+        uses these events to repeat erasures."""
         meta = context.meta
         event = AuditEvent(
             self.clock_ms,
@@ -481,14 +505,16 @@ class ShardState:
         self.changes.audit.append((event, context.id))
 
     def touch(self, context: Context) -> None:
-        """Count a change of the context, and note that its record must be stored."""
+        """Increment the context's revision, update its time, and queue its record for the next
+        flush."""
         context.meta.revision += 1
         context.meta.updated_at_ms = self.clock_ms
         self.changes.touch(context)
 
 
 def compaction_event(context: Context) -> Event:
-    """The event after a rewrite of the window."""
+    """Return the event that tells subscribers that a context's window was compacted or
+    rewritten."""
     window = context.window
     is_over = window.tokens > messages_budget(context.meta)
     return Event(

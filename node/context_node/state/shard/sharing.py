@@ -1,8 +1,8 @@
-"""What a context's record says about quotes that it shares with other contexts, and gets from them.
+"""Tracks which contexts quote each other through recall.
 
-Invariants: a context is marked (`Sharing.shared_in`) before its text is read for another one, and
-stays so. A quote is only in the present window of the other context: never in a past window, a
-fork, a backup or the archive. docs/design/erasure.md has the reasons.
+Invariants: a context is permanently marked (`Sharing.shared_in`) before its text is read for
+another context. A quote exists only in the other context's current window, never in a past window,
+a fork, a backup or the archive. docs/design/erasure.md has the reasons.
 """
 
 from hashlib import sha256
@@ -25,16 +25,18 @@ _PROFILE, _DIGEST_CHARS = "profile_", 32
 
 
 class RecallScope(msgspec.Struct, frozen=True, array_like=True):
-    """The contexts of one tenant whose metadata has this value."""
+    """A set of contexts that may recall each other's messages, usually one user's chats. They
+    belong to one tenant, and have the same `value` in the metadata field `key`."""
 
     tenant: str
-    """The longest prefix of an API key with which their ids begin."""
+    """The longest tenant prefix of any API key that matches the contexts' ids."""
     key: str
     value: str
-    """Its `scalar_text`."""
+    """The value of the metadata field, as text."""
 
     def has(self, metadata: bytes) -> bool:
-        """Whether a context of the tenant with this JSON object is in the scope."""
+        """Return whether a context with this metadata belongs to the scope. The tenant is not
+        checked."""
         return scope_value(metadata, self.key) == self.value
 
     @property
@@ -43,62 +45,65 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def profile_id(self) -> str:
-        """The id of the context that has its profile."""
+        """The id of the context that stores the remembered facts about this scope's user."""
         return self.tenant + _PROFILE + self.digest
 
 
 def is_profile(context_id: str) -> bool:
-    """Whether an id has the form of a `profile_id`."""
+    """Return whether an id has the form used for contexts that store a user's profile."""
     return context_id[:-_DIGEST_CHARS].endswith(_PROFILE)
 
 
 def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
-    """The scope whose profile this context is; None for any other context."""
+    """Return the recall scope whose user profile this context stores, or None if it is not a
+    profile."""
     tenant = context_id[: -len(_PROFILE) - _DIGEST_CHARS]
     scopes = named_scopes(tenant, metadata) if is_profile(context_id) else []
     return next((scope for scope in scopes if scope.profile_id == context_id), None)
 
 
 def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
-    """Each scope that a field of this metadata could name, whatever the context's policy is."""
+    """Return every recall scope that a context with this metadata could belong to, regardless of
+    its policy."""
     fields = _fields(metadata).items()
     values = {key: scalar_text(value) for key, value in fields if type(value) in (str, int, float)}
     return [RecallScope(tenant, key, value) for key, value in values.items() if value]
 
 
 class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """Part of a context's record."""
+    """Records whether a context quotes other contexts through recall, or is quoted by them."""
 
     shared_in: tuple[RecallScope, ...] = ()
-    """Other contexts of these scopes may have quotes of this one."""
+    """The recall scopes whose contexts may have quoted this context."""
     received_in: RecallScope | None = None
-    """The scope from which its window may have quotes."""
+    """The recall scope whose contexts may be quoted in this context's window."""
     received_seq: int = 0
-    """The first question that ever got such quotes; 0 if none did."""
+    """The first user message for which other contexts were quoted, or 0 if none."""
     has_no_profile: bool = False
-    """Whether the profile was empty at its first question."""
+    """Whether the user's profile was empty when this context first asked for it."""
     withheld_seq: int = 0
-    """Other contexts get none of its messages up to here, because they may have a fact that was
-    forgotten or replaced. It grows with each message that `continues_withheld_turn`."""
+    """Other contexts cannot recall the messages up to this seq, which may contain a fact that was
+    forgotten or replaced. It advances until the user's next message."""
 
 
 NOT_SHARING: Final = Sharing()
 
 
 def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info) -> bool:
-    """Whether a message belongs to the turn of a withheld one: it follows such a message, and is no
-    new question. That includes an answer that was regenerated, or came after the next question."""
+    """Return whether a new message must also be withheld from other contexts: it follows a withheld
+    message and is not a new user message. This includes regenerated and late answers."""
     is_question = info.role == "user" and bool(info.parts) and info.parts[0].kind != RESULT
     return not is_question and tree.parent(info.precedes or seq) <= withheld_seq < seq
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
-    """A context whose quotes must leave the other contexts of these scopes."""
+    """A pending removal of one context's quotes from the other contexts in `scopes`."""
 
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """Its messages that were erased, or 0 for all. What was made from them must be erased too."""
+    """The erased seqs, where 0 means the whole context. Messages derived from them must be erased
+    too."""
 
 
 class _Titled(msgspec.Struct):
@@ -110,8 +115,9 @@ _fields = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def scope_value(metadata: bytes, key: str) -> str | None:
-    """The value by which a context belongs to a scope: a text that is not empty, or a number. None
-    if it has no such value, or stays out."""
+    """Return the metadata value that groups a context with others for recall, such as a user id.
+    Return None if the context opts out, or if the value is neither a number nor a non-empty
+    string."""
     fields = _fields(metadata)
     stays_out = scalar_text(fields.get(OPT_OUT_KEY)) == "false"
     if stays_out or type(value := fields.get(key)) not in (str, int, float):

@@ -23,25 +23,24 @@ from context_windows.window.units import link
 from context_windows.window.window import Window
 
 STUCK_MAX = 8
-"""Maximum number of compactions that leave a fitted window above its trigger because it is all
-floor. After that, the remaining items join without compaction, and one compaction follows at the
-end. Each such attempt looks at the whole window: a read of thousands of items with a tiny budget
-took 18 s."""
+"""The number of compactions that may fail to free enough room while a window is refitted. After
+that, it is compacted only once more, at the end. Each attempt scans the whole window: thousands of
+items with a tiny budget took 18 s."""
 
 
 class Fitting:
-    """A stored window under another plan. `window` is the result.
+    """Refits a stored window to another budget or policy. The result is in `window`.
 
-    It can follow the stored window as that grows, which costs only as much as the new items.
-    No compaction follows the messages in `batched`, whose appends had more messages.
+    It can be updated incrementally as the stored window grows. `batched` has the messages that were
+    not last in their append, after which no compaction runs.
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
         self.window = Window(rewritten_version=stored.rewritten_version, rewrites=stored.rewrites)
         self.items: list[Item] = []
-        """The stored items that have joined."""
+        """The items of the stored window that have been processed so far."""
         self.epoch = object()
-        """Another object after each change of `window` that is not at its end."""
+        """A token that is replaced whenever `window` changes other than by growing at its end."""
         self._plan = plan
         self._batched = batched
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
@@ -49,13 +48,14 @@ class Fitting:
         self._newest_seq = self._newest_ms = 0
         self.skipped: list[Range] = []
         """The messages that the strategy's edits have removed."""
-        # A further result needs its call, so then one compaction follows at the end.
+        # A second result for a tool call needs that call to be present, so compact only at the end.
         self._stuck = STUCK_MAX if link(stored.items).repeats else 0
         self._join(stored.items)
 
     def follow(self, stored: Window, plan: Plan) -> bool:
-        """Add what has joined `stored` since the last time. Returns False, and changes nothing, if
-        a new `Fitting` is needed: after a rewrite, with another plan, and in rare cases."""
+        """Add the items that were appended to `stored` since the last call. Return False, changing
+        nothing, if the window must be refitted from scratch, as after a compaction or a change of
+        plan."""
         count = len(self.items)
         new = stored.items[count:]
         if (
@@ -79,7 +79,7 @@ class Fitting:
         return True
 
     def _may_repeat(self, new: Sequence[Item]) -> bool:
-        """Whether a result in `new` may be a further one for a call that has a result."""
+        """Return whether `new` may contain another result for a tool call that already has one."""
         ids = {part.call_id for item in new for _, part in item.active_parts() if part.call_id}
         if not ids:
             return False
@@ -123,5 +123,5 @@ class Fitting:
 
 
 def fit(stored: Window, plan: Plan) -> Window:
-    """The window that the items of `stored` form under `plan`. The stored window stays as it is."""
+    """Return a copy of a stored window, refitted to the budget and strategy of `plan`."""
     return Fitting(stored, plan).window

@@ -16,22 +16,22 @@ from context_windows.compaction.plan import Plan
 from context_windows.window.window import Window
 
 SMALL_SHARE = 0.2
-"""The largest change of the room that counts as small, as a share of that room."""
+"""The share by which the room for messages may change without the window being rebuilt."""
 
 ROOM_SHARE_MIN = 0.25
-"""A pinned prefix may leave almost no room. Changes are then compared with this share of the
-budget."""
+"""The smallest share of the budget against which a budget change is measured. It matters when
+pinned messages leave almost no room."""
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The settings that decide which messages a window has."""
 
     checksum: int = 0
-    """Of the model, the tokenizer, the strategy and the ratios."""
+    """A checksum of the model, the tokenizer, the strategy and the compaction ratios."""
     budget: int = 0
     """What the budget leaves for messages, in tokens."""
     margin: int = 0
-    """The largest change of `budget` that counts as small, in tokens."""
+    """By how many tokens `budget` may change without the window being rebuilt."""
 
     def outgrows(self, earlier: "Limits") -> bool:
         """Whether these limits may keep something that the earlier ones have removed."""
@@ -43,9 +43,10 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 def limits_of(plan: Plan, window: Window, model: str, tokenizer: str, corrected: int = 0) -> Limits:
-    """The limits of a window under a plan, with the token counts of a model. The plan's budget has
-    been `corrected` by so many tokens after reports of usage. That is left out, because it falls
-    with each compaction, which a refill would then undo."""
+    """Return the limits under which a plan compacts a window. `corrected` is the number of tokens
+    that usage reports have taken off the plan's budget."""
     named = f"{model} {tokenizer} {plan.trigger_ratio} {plan.target_ratio} {plan.strategy.checksum}"
     room = max(plan.room(window), plan.budget * ROOM_SHARE_MIN)
+    # The correction is left out because it falls with each compaction, which a refill would then
+    # undo.
     return Limits(crc32(named.encode()), plan.budget + corrected, int(room * SMALL_SHARE))

@@ -38,29 +38,29 @@ _MARKUP = re.compile(r"<(?=[^\s\d=]|\s*/|\s*recalled)", re.IGNORECASE)
 """The beginning of a tag, or of a chat template's special token. `a < b` and `<3` are neither."""
 
 _TEMPLATE_TOKEN = re.compile(r"\[(?=/?(?:INST|SYSTEM_PROMPT|TOOL_[A-Z]+|AVAILABLE_TOOLS)\])")
-"""Mistral's special tokens have square brackets."""
+"""Matches the opening bracket of Mistral's special tokens, such as `[INST]`."""
 
 NAME_CHARS_MAX = 64
-"""Of a speaker."""
+"""The maximum length of a speaker's name in a recalled quote."""
 
 _METADATA = b'"metadata":{"recalled":{"question_seq":'
 
 
 class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message as a block would have it. The leader has counted it."""
+    """A message that may be recalled, formatted as a quote and with its tokens counted."""
 
     seq: int
     score: float
-    """How well it matches the question."""
+    """How well the message matches the user's question."""
     line: str
-    """See `quote_line`."""
+    """The formatted quote, with the message's seq, role and escaped text."""
     tokens: int
     day: str
-    """See `day_line`. Quotes of one day share it."""
+    """The date heading, which quotes from the same day share."""
     day_tokens: int
     is_excerpt: bool = False
     source: str = ""
-    """The id of the message's context, if that is another one."""
+    """The id of the quoted message's context, or empty for the current context."""
     at: str = ""
     """The message's `inserted_at`."""
 
@@ -70,18 +70,18 @@ class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 Place = tuple[str, int]
-"""The id of a message's context, empty for the one that recalls it, and its seq."""
+"""Identifies a quoted message as (context id, seq). The id is empty for the current context."""
 
 
 def quote_line(seq: int, role: str, text: str, speaker: str = "") -> str:
-    """The text of a message for a block. Its further lines are indented and its tags escaped, so it
-    can neither end the block nor pass for another message."""
+    """Format a message as a recalled quote. Continuation lines are indented and tags are escaped,
+    so the text can neither end the block nor pose as another message."""
     who = f"{seq} {role} {_name(speaker).replace(':', '')}".rstrip()
     return f"{who}: " + "\n ".join(_escaped(text.strip()).splitlines()) + "\n"
 
 
 def day_line(at: str, *, is_other: bool) -> str:
-    """The line before the quotes of the day of this time."""
+    """Return the date heading for recalled quotes with the timestamp `at`."""
     return at.partition("T")[0] + ", other conversations" * is_other + "\n"
 
 
@@ -96,9 +96,9 @@ def _escaped(text: str) -> str:
 def block_item(
     question_seq: int, quotes: Sequence[Quote], frame_tokens: int, version: int
 ) -> RecalledItem:
-    """The block with these quotes: its own in the order of the history, and the others by time.
-    `frame_tokens` is the cost of an empty one, and `version` that of the append. For a profile,
-    `question_seq` is 0."""
+    """Build the window item that shows recalled quotes, grouped by day, before message
+    `question_seq` (0 for a user's profile). `frame_tokens` counts the fixed text around them, and
+    `version` is the append's."""
     ordered = sorted([each for each in quotes if not each.source], key=lambda each: each.seq)
     others = sorted([each for each in quotes if each.source], key=lambda each: each.place)
     lines, tokens = [OPENING if question_seq else PROFILE_OPENING], frame_tokens
@@ -126,15 +126,16 @@ def block_item(
 
 
 def is_copy_of_block(fields: bytes) -> bool:
-    """Whether a prepared message is a block that a client has read and sent back."""
+    """Return whether a message is a block of recalled quotes that a client has read and sent
+    back."""
     return _METADATA in fields
 
 
 def with_shared_blocks(
     items: Sequence[Item], before: Iterable[Item], visible: Sequence[Range]
 ) -> list[Item]:
-    """The items of a window that was read from the past, with those blocks of the window `before`
-    that quote other contexts and still have their place. `visible` are the seqs of its branch."""
+    """Copy the quotes of other contexts from the window `before` into a reconstructed past window,
+    where they still apply. `visible` has the visible seqs of the new window's branch."""
     new, asked = list(items), {item.seq for item in items if type(item) is MessageItem}
     asked -= {item.seq for item in items if type(item) is RecalledItem}
     for block in [item for item in before if type(item) is RecalledItem and item.sources]:
@@ -144,8 +145,8 @@ def with_shared_blocks(
 
 
 def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
-    """The items without stale blocks. A block is stale if its question has left, or if a message
-    that it quotes has returned. A profile is stale if only system messages remain."""
+    """Remove each block of recalled quotes whose user message has left the window, or that quotes a
+    message that is back in it. The user's profile is removed if only system messages remain."""
     live = {item.seq for item in items if type(item) is MessageItem}
     valid: set[Item] = {
         item
@@ -162,10 +163,11 @@ def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
 
 
 def quoted_seqs(item: RecalledItem) -> list[int]:
-    """The messages that a block quotes, ascending."""
+    """Return the seqs of the context's own messages in a block of recalled quotes, in ascending
+    order."""
     return [seq for first, last in item.quoted for seq in range(first, last + 1)]
 
 
 def source_ids(item: Item) -> list[str]:
-    """The ids of the other contexts that a block quotes. Other items quote none."""
+    """Return the ids of the other contexts that a window item quotes, if any."""
     return [source for source, _ in item.sources] if type(item) is RecalledItem else []

@@ -1,8 +1,8 @@
-"""Chooses the range of a window that an external compactor replaces.
+"""Chooses the range of a window that a summarizer or webhook replaces.
 
-Invariants: the range is valid for a rewrite (`spans`), contains nothing of the floor, and consists
-of whole turns, oldest first. Only in the turn of the question are single units chosen. An earlier
-summary is part of the range, so that it is folded into the next one.
+Invariants: the range is valid (`spans`), contains no message that must stay, and consists of whole
+turns, oldest first. Only the current turn may be split. An earlier summary is part of the range, so
+that it is folded into the next one.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,13 +18,13 @@ from context_windows.window.units import Analysis, Unit, link
 from context_windows.window.window import Window
 
 GAIN_MIN = 0.1
-"""Minimum share of the room that a run must free. Less is not worth its price."""
+"""The minimum share of a window's room that a summary must free to be worth a model call."""
 
 STARTS_MAX = 4
-"""Maximum number of turns at which a range may begin in one stretch of the window."""
+"""The maximum number of starting turns to try for a summary, in each run of replaceable turns."""
 
 TRIES_MAX = 8
-"""Maximum number of ranges that are checked for one beginning."""
+"""The maximum number of ranges to try for a summary from one starting turn."""
 
 
 class Choice(NamedTuple):
@@ -38,8 +38,8 @@ class Choice(NamedTuple):
 
 
 def choose_range(window: Window, plan: Plan, max_tokens: int, last_seq: int) -> Choice | None:
-    """The oldest turns that must go to bring the window to its target, or as many as there are.
-    None if that would gain too little. `max_tokens` limits the replacement."""
+    """Choose the oldest turns to summarize, to bring the window as close to its target size as
+    possible. Return None if that would free too little. `max_tokens` limits the summary."""
     if has_blocks(window.items):
         window = Window(without_blocks(window.items))
         window.retotal()
@@ -67,14 +67,15 @@ def choose_range(window: Window, plan: Plan, max_tokens: int, last_seq: int) -> 
 
 
 def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
-    """The maximum size of a replacement. In a long turn a window has two, before and after the
-    question. If they took the whole target, the next long message would evict both."""
+    """Return the maximum size of a summary, in tokens."""
+    # In a long turn a window has two summaries, before and after the user's message. If they took
+    # the whole target, the next long message would evict both.
     return min(max_tokens, plan.target(window) // 3)
 
 
 def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
-    """The oldest of the `evicted` messages that no item separates, and the seq at which their range
-    begins: that of the summary directly before them, if there is one."""
+    """Find the oldest gap of `evicted` messages in a window. Return the seq at which its summary
+    should begin, which includes any summary directly before the gap, and the gap's ranges."""
     missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
     if not missing:
         return 0, []
@@ -87,24 +88,25 @@ def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, lis
 
 
 def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> list[Item]:
-    """The items that a replacement of the range [first, last] removes. `last_seq` is the newest seq
-    of the context. Blocks are left out: an erasure would not find their quotes in a summary."""
+    """Return the window items that a summary of [first, last] replaces. `last_seq` is the context's
+    newest seq."""
+    # Recalled quotes must stay out of a summary, where an erasure would not find them.
     items = without_blocks(items)
     inside = Spans.of(items, link(items), last_seq).positions_inside(first, last)
     return [items[position] for position in sorted(inside)]
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Where a range may begin: at the first turn of a stretch, or at one of the next if a call that
-    still waits is tied to the first."""
+    """Yield the sequences of turns from which a summary may start. Later starts are tried too,
+    because the first turn may be tied to a tool call that waits for its result."""
     for stretch in _stretches(analysis):
         for start in range(min(len(stretch), STARTS_MAX)):
             yield stretch[start:]
 
 
 def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """The turns between two parts of the floor. The pinned prefix does not separate them, because
-    it keeps its positions in a rewrite."""
+    """Yield the runs of replaceable turns between the messages that must stay. System and pinned
+    messages do not end a run, because a summary leaves them in place."""
     turns: list[list[Unit]] = []
     turn = -1
     for unit in analysis.units:
@@ -126,8 +128,8 @@ def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
 def _prefix(
     turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
 ) -> Choice | None:
-    """The shortest valid range from the first turn on that has the wanted tokens; the longest one
-    if none has."""
+    """Return the shortest replaceable range of leading turns with at least `wanted` tokens, or else
+    the longest one found."""
     count = tokens = 0
     while count < len(turns) and tokens < wanted:
         tokens += sum(unit.tokens for unit in turns[count])

@@ -1,7 +1,8 @@
-"""Checks which ranges of messages a rewrite may replace.
+"""Checks which ranges of messages a summary or another replacement may cover.
 
-Invariants: a valid range splits no unit and no summary and contains no waiting call; the range that
-an error suggests is valid. A check costs a bounded number of passes over the window.
+A unit is a group of messages that must stay together, such as a tool call and its result.
+Invariants: a valid range splits no unit or summary, and contains no call that waits for its result;
+the range that an error suggests is valid. A check takes a bounded number of passes over the window.
 """
 
 from collections.abc import Sequence
@@ -17,12 +18,13 @@ _ROUNDS_MAX = 64
 """Maximum number of passes in which a range grows or shrinks until it is valid."""
 
 _EDGES_MAX = 12
-"""Number of cut positions after which the search for pieces of a range ends."""
+"""Limits the message boundaries that are tried when looking for a valid part of an invalid
+range."""
 
 
 class _Span(msgspec.Struct, eq=False):
-    """The seqs of a body unit: all are within [`first`, `last`], and each of `members` is a range
-    of them."""
+    """The seqs of messages that must stay together, such as a tool call and its result. All ranges
+    in `members` lie within [`first`, `last`]."""
 
     first: int
     last: int
@@ -33,22 +35,22 @@ class _Span(msgspec.Struct, eq=False):
         return first <= self.first and self.last <= last
 
     def is_split(self, first: int, last: int) -> bool:
-        """Whether the range contains some members of the unit but not all."""
+        """Return whether the range contains some of these messages, but not all."""
         if self.is_inside(first, last) or self.first > last or self.last < first:
             return False
         return any(low <= last and high >= first for low, high in self.members)
 
 
 class Spans(msgspec.Struct, eq=False):
-    """The body units of a window as spans of seqs. The pinned prefix is left out, because it stays
-    in every replacement. `last_seq` is the newest seq of the history."""
+    """The groups of a window's messages that a summary must not split. System and pinned messages
+    are left out, because they always stay. `last_seq` is the history's newest seq."""
 
     spans: list[_Span]
     last_seq: int
 
     @classmethod
     def of(cls, items: Sequence[Item], links: Links, last_seq: int) -> "Spans":
-        """The spans of the items of a window."""
+        """Find the groups of window items that must stay together."""
         spans = []
         for unit in links.units:
             if not unit.in_prefix:
@@ -83,8 +85,8 @@ class Spans(msgspec.Struct, eq=False):
         )
 
     def check(self, first: int, last: int) -> None:
-        """Check that the range splits nothing and contains no waiting call. Raises `Unprocessable`
-        with the nearest valid range."""
+        """Raise `Unprocessable`, with the nearest valid range, if this range splits messages that
+        belong together or has a tool call that waits for its result."""
         problem = self._problem(first, last)
         if problem is not None:
             nearest = self._nearest(first, last)
@@ -95,8 +97,8 @@ class Spans(msgspec.Struct, eq=False):
             )
 
     def check_through(self, through: int) -> None:
-        """Check that the messages up to `through` are whole units. Raises `Unprocessable` with the
-        nearest valid seq."""
+        """Raise `Unprocessable`, with the nearest valid seq, if a cut after `through` is out of
+        range or splits messages that belong together."""
         if not 0 <= through <= self.last_seq:
             raise Unprocessable(
                 f"through_seq must be from 0 to {self.last_seq}, not {through}.",
@@ -125,8 +127,8 @@ class Spans(msgspec.Struct, eq=False):
         return None
 
     def _nearest(self, first: int, last: int) -> list[int] | None:
-        """The valid range with the fewest seqs added or removed. Prefers moved ends; otherwise
-        takes a piece of the range between units that must stay. None if there is no valid range."""
+        """Return the replaceable range closest to [first, last], or None. Moving its ends is tried
+        first, and then its parts."""
         found = [
             self._adjusted(first, last, grow_left=grow_left, grow_right=grow_right)
             for grow_left in (True, False)
@@ -159,8 +161,8 @@ class Spans(msgspec.Struct, eq=False):
         return [(low, high - 1) for low in edges for high in edges if low < high]
 
     def _adjusted(self, first: int, last: int, *, grow_left: bool, grow_right: bool) -> Range:
-        """Move the ends until no unit is split: outwards to include units, or inwards to exclude
-        them. Waiting units are always excluded."""
+        """Move a range's ends outwards or inwards until it splits no messages that belong together.
+        Tool calls that wait for results are always excluded."""
         low, high = first, last
         for _ in range(_ROUNDS_MAX):
             before = (low, high)
@@ -194,7 +196,8 @@ class Spans(msgspec.Struct, eq=False):
         return low, high
 
     def _nearest_through(self, through: int) -> int:
-        """The nearest seq at which no unit is split. 0 is always valid."""
+        """Return the nearest seq after which a cut splits no messages that belong together. 0 is
+        always valid."""
         low = high = through
         for _ in range(_ROUNDS_MAX):
             touched = [span for span in self.spans if span.is_split(1, low)]

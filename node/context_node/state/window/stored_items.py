@@ -1,4 +1,5 @@
-"""Edits the stored extents of a window, and decodes the stored `Info` of its messages."""
+"""Helpers for the stored form of a window: a list of extents, each a range of unchanged messages or
+one other item."""
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -13,12 +14,12 @@ encode_info = record_encoder(Info)
 info_decoder = msgspec.msgpack.Decoder(Info)
 
 recent_info = lru_cache(maxsize=512)(info_decoder.decode)
-"""As `info_decoder.decode`, for messages that are read twice in a row: the leader examines them for
-a switch of the branch, and then the state machine does."""
+"""Decodes a message's `Info` with a cache. A branch switch reads the same messages twice: when the
+leader prepares it, and when it is applied."""
 
 
 def drop_last(extents: list[Extent], count: int) -> None:
-    """Remove the last `count` items from their extents."""
+    """Remove the last `count` items from a stored window, in place."""
     for _ in range(count):
         last = extents[-1]
         if type(last) is Unchanged and last.first < last.last:
@@ -28,7 +29,7 @@ def drop_last(extents: list[Extent], count: int) -> None:
 
 
 def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
-    """The extents of the items at the positions [start, stop)."""
+    """Return the slice of a stored window with the items at positions [start, stop)."""
     found: list[Extent] = []
     position = 0
     for extent in extents:
@@ -47,7 +48,7 @@ def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Ex
 
 
 def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
-    """The extents of a window without those after `last_seq`."""
+    """Return a stored window without anything from messages after `last_seq`."""
     kept: list[Extent] = []
     for extent in extents:
         if isinstance(extent, Unchanged):
@@ -61,12 +62,13 @@ def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
 
 
 def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
-    """The blocks that quote other contexts."""
+    """Return a stored window's blocks of quotes from other contexts."""
     return [each for each in extents if type(each) is Recalled and each.sources]
 
 
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
-    """The extents without `shared_blocks`, and how many of the first `count` items are left."""
+    """Return a stored window without its quotes from other contexts, and how many of its first
+    `count` items remain."""
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))
 

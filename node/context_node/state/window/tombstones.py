@@ -15,9 +15,9 @@ from context_windows.window.window import Window, joined
 
 
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
-    """The items without some messages, the reasoning that led to them and the results of their
-    calls. Calls that they had answered get a marker: they must not wait again, or an app would run
-    them twice."""
+    """Remove messages from a window, with the reasoning that led to them and the results of their
+    tool calls. A call that loses its result gets a placeholder result, so that no app runs it
+    again."""
     mine = {at for at, item in enumerate(items) if type(item) is MessageItem and is_gone(item.seq)}
     changed: dict[int, list[Item]] = {position: [] for position in mine}
     links = link(items)
@@ -37,7 +37,8 @@ def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> l
 
 
 def without_tombstones(items: list[Item]) -> list[Item]:
-    """The items of an earlier window, of which some may be tombstones by now."""
+    """Remove from a past window the messages that have been erased since, and the reasoning that
+    led to them."""
     blank = [position for position, item in enumerate(items) if item.is_blank()]
     if not blank:
         return items
@@ -46,8 +47,8 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """If a tombstone after the waiting calls may have been a result, give all these calls markers:
-    a tombstone no longer says which call it answered. `window` was built from `messages`."""
+    """Give all unanswered tool calls a placeholder result if a later erased message may have
+    answered one. Its tombstone no longer says which. `window` was built from `messages`."""
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
     if calls and any(
@@ -58,7 +59,8 @@ def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
 
 
 def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]:
-    """The items, with each returned one at its position in the history and between two units."""
+    """Insert `returned` items into a window in history order, without separating tool calls from
+    their results."""
     scratch = joined(returned)
     # Waiting calls never leave the window, so these no longer wait.
     scratch.end_waiting()
@@ -72,8 +74,8 @@ def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]
 
 
 def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
-    """The items with the next revision of a message. If they lack the message, because it was
-    blank, it goes before the first later one."""
+    """Replace a message in a window by its new revision. If it was left out for being empty, insert
+    it in seq order."""
     mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
     position = mine[-1] if mine else position_after(items, new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
@@ -84,7 +86,7 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """The items without the entries of these messages."""
+    """Remove the identifiers and notes that a window keeps from the messages in `gone`."""
     new = []
     for item in items:
         entries = item.entries if type(item) is ListItem else ()
@@ -103,8 +105,8 @@ def position_after(items: Sequence[Item], seq: int) -> int:
 
 
 def _is_before(returned: Item, item: Item) -> bool:
-    """Whether a returned item goes before `item`. A returned system message also goes before an
-    item with the same seq, because a summary of the whole window begins at the system prompt."""
+    """Return whether an item that comes back into the window belongs before `item`. A system
+    message wins a tie, because a summary of the whole window starts at the system prompt's seq."""
     is_opening = type(item) is ListItem or item.is_profile()
     is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
     is_pinned = type(item) is MessageItem and item.pinned
@@ -113,7 +115,8 @@ def _is_before(returned: Item, item: Item) -> bool:
 
 
 def _blocks(items: Sequence[Item]) -> list[list[Item]]:
-    """The items in the shortest runs that split no unit."""
+    """Split a window into the shortest runs that keep related messages, such as a tool call and its
+    result, together."""
     blocks: list[list[Item]] = []
     reach = -1
     for position, unit in enumerate(link(items).unit_of):
@@ -125,8 +128,9 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
 
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:
-    """The item without its results for these calls, which joining would give to earlier calls with
-    the same ids. A marker needs no change: joining drops it."""
+    """Remove an item's results for these tool calls, which would otherwise be paired with earlier
+    calls that have the same ids."""
+    # A placeholder result needs no change, because joining drops it.
     if type(item) is not MessageItem:
         return item
     parts = item.active_parts()

@@ -11,20 +11,20 @@ from context_windows.window.synthetic_items import summary_item
 
 SUMMARY = b""""role":"user","parts":[{"type":"text","text":"[A summary of these messages]"}],\
 "metadata":{},"token_count":%d"""
-"""Stands for the result of an external compactor."""
+"""The placeholder summary that a policy preview uses instead of calling a model or webhook."""
 
 
 class Stopped(Exception):
-    """The request of the trial has ended."""
+    """The policy preview was stopped, because its request has ended."""
 
 
 class Trial:
-    """The windows of a whole conversation: after each message `plan` applies, and the model is
-    called before each message of role `assistant`, and at the end.
+    """Replays a conversation under a policy, to measure compactions and prompt cache hits.
 
-    Prompt caches work if a window begins like that of the call before. A compactor outside is not
-    called: its replacement has the maximum size, and is there before the next message. Raises
-    `Stopped` once `is_stopped` returns true."""
+    A model call is assumed before each assistant message and at the end. No summarizer is called:
+    each summary is assumed to have its maximum size and to be ready at once. Raises `Stopped` once
+    `is_stopped` returns true.
+    """
 
     def __init__(
         self, items: Sequence[Item], plan: Plan, is_stopped: Callable[[], bool] = lambda: False
@@ -32,17 +32,17 @@ class Trial:
         self.rewrites = 0
         self.calls = 0
         self.sent_tokens = 0
-        """The size of the windows of all calls."""
+        """The total input tokens of all simulated model calls."""
         self.cached_tokens = 0
-        """The part of it that the call before had sent already."""
+        """The input tokens that a prompt cache could have served from the previous call."""
         self._plan = plan
         self._replay = Replay(plan)
         self.window = self._replay.window
-        """The last one."""
+        """The window at the end of the conversation."""
         self._sent: list[Item] = []
         self._is_rewritten = False
         self._tokens_min = 0
-        """Below this size, there is no range that an external compactor would replace."""
+        """The window size below which it is not worth looking for messages to summarize again."""
         for position, item in enumerate(items, 1):
             if is_stopped():
                 raise Stopped
