@@ -14,6 +14,7 @@ import msgspec
 
 from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Appended
+from context_node.state.api.searches import RecallResult
 from context_node.state.api.usage import Payer, add_usage
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import (
@@ -60,7 +61,7 @@ from context_node.state.window.stored_items import encode_info, info_decoder
 from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction import previous_rules
 from context_windows.compaction.pauses import arrival
-from context_windows.compaction.plan import compact
+from context_windows.compaction.plan import Outcome, Plan, compact
 from context_windows.compaction.shortening import with_earlier_edits
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
@@ -142,45 +143,49 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         if message.hidden and context is not None and context.meta.history.hiding is not None:
             context.meta.history.hiding.check_room()
     if context is None:
-        if command.create is None or (command.parent is not None and command.parent.seq):
-            raise not_found(command.context_id)
-        check_guards(command, 0, 0)
-        check_floor(Window(), command, is_beginning=True)
-        config = first_config(
-            PutConfig(command.context_id, command.at_ms, command.rules, command.create),
-            state.policies,
-        )
-        if command.basis is not None and command.basis != model_basis(config):
-            raise Stale("The messages were counted for another model.")
-        state.checked_preamble(config)
-        context = state.create(index, command.context_id, config)
-    else:
-        known = None
-        if command.recall is not None and command.recall.shared is not None:
-            check_not_withdrawn(state, context, command.recall.shared)
-        if command.key is not None:
-            known = state.known_key(context, command.key, command.rules, found)
-        if known is None and (found.ids or context.fresh_ids):
-            rows = known_rows(context, command.messages, found)
-            if rows:
-                growth = find_growth(context.meta, command.messages, rows, state.clock_ms)
-                if growth is not None:
-                    return _grow(state, context, command, growth)
-                known = first_result(context.meta.tree, command.messages, rows)
-        # A retry gets its original result, even if the checks below would fail by now.
-        if known is not None:
-            return known, None
-        check_active(context)
-        check_guards(command, context.meta.version, context.meta.last_seq)
-        if command.parent is not None or context.meta.tree.head is not None:
-            return _branch_off(state, context, command)
-        is_beginning = context.meta.history.prompt_seq == context.meta.last_seq
-        check_floor(context.window, command, is_beginning=is_beginning)
-        missing = missing_calls(context.window, command.messages)
-        if missing and context.meta.last_seq:
-            _check_found(command, missing)
-            return _join(state, context, command, _return_calls(context, command, missing))
+        return _join(state, _create_context(state, index, command), command, [])
+    known = None
+    if command.recall is not None and command.recall.shared is not None:
+        check_not_withdrawn(state, context, command.recall.shared)
+    if command.key is not None:
+        known = state.known_key(context, command.key, command.rules, found)
+    if known is None and (found.ids or context.fresh_ids):
+        rows = known_rows(context, command.messages, found)
+        if rows:
+            growth = find_growth(context.meta, command.messages, rows, state.clock_ms)
+            if growth is not None:
+                return _grow(state, context, command, growth)
+            known = first_result(context.meta.tree, command.messages, rows)
+    # A retry gets its original result, even if the checks below would fail by now.
+    if known is not None:
+        return known, None
+    check_active(context)
+    check_guards(command, context.meta.version, context.meta.last_seq)
+    if command.parent is not None or context.meta.tree.head is not None:
+        return _branch_off(state, context, command)
+    is_beginning = context.meta.history.prompt_seq == context.meta.last_seq
+    check_floor(context.window, command, is_beginning=is_beginning)
+    missing = missing_calls(context.window, command.messages)
+    if missing and context.meta.last_seq:
+        _check_found(command, missing)
+        return _join(state, context, command, _return_calls(context, command, missing))
     return _join(state, context, command, [])
+
+
+def _create_context(state: ShardState, index: int, command: AppendMessages) -> Context:
+    """Create the missing context for an append, or raise an `ApiError` without creating it."""
+    if command.create is None or (command.parent is not None and command.parent.seq):
+        raise not_found(command.context_id)
+    check_guards(command, 0, 0)
+    check_floor(Window(), command, is_beginning=True)
+    config = first_config(
+        PutConfig(command.context_id, command.at_ms, command.rules, command.create),
+        state.policies,
+    )
+    if command.basis is not None and command.basis != model_basis(config):
+        raise Stale("The messages were counted for another model.")
+    state.checked_preamble(config)
+    return state.create(index, command.context_id, config)
 
 
 def _branch_off(state: ShardState, context: Context, command: AppendMessages) -> CommandOutcome:
@@ -360,17 +365,7 @@ def _join(
     if command.extra_tokens is not None:
         context.calibrate(command.extra_tokens)
     plan = state.plan(context, command.rules)
-    position = None if command.recall is None else question_position(command.messages)
-    # The last revision of an open message has its place in the window already.
-    if command.recall is None or position is None or (former is not None and not position):
-        # An app may append a question only with its answer, whose call has renewed the cache.
-        is_answered = len(items) > 1 and any(item.role == "assistant" for item in items)
-        arrived = arrival(items[-1], 0 if is_answered else meta.last_message_at_ms, earlier_ms)
-        outcome, recalled = compact(window, plan, arrived), None
-    else:
-        outcome, recalled = compact_with_recall(context, plan, command.recall, items[position].seq)
-        if command.recall.embeddings != "off":
-            recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
+    outcome, recalled = _compact_after_append(context, command, plan, items, former, earlier_ms)
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
@@ -381,9 +376,9 @@ def _join(
         changed_seq = items[0].seq + 1 if is_inside and former and former.is_in_window else None
         state.note_rewrite(context, outcome, "append", changed_seq=changed_seq)
     elif len(items) > is_inside:
-        needs_record = (recalled is not None and bool(recalled.seqs)) or (
-            meta.history.hiding is not None and any(each.hidden for each in command.messages)
-        )
+        has_quotes = recalled is not None and bool(recalled.seqs)
+        has_hidden = meta.history.hiding is not None and any(m.hidden for m in command.messages)
+        needs_record = has_quotes or has_hidden
         at_end = None if is_inside else former
         _note_extension(state, context, items[is_inside:], items_before, at_end, needs_record)
     first_seq, last_seq = items[0].seq, items[-1].seq
@@ -405,6 +400,30 @@ def _join(
         over_budget=window.tokens > plan.budget,
         grown=former is not None,
     )
+
+
+def _compact_after_append(
+    context: Context,
+    command: AppendMessages,
+    plan: Plan,
+    items: list[MessageItem],
+    former: Former | None,
+    earlier_ms: int,
+) -> tuple[Outcome, RecallResult | None]:
+    """Compact a window that has just received `items`, and recall earlier messages if the command
+    asks for it. `earlier_ms` is the time of the previous message, or 0 if there was none."""
+    position = None if command.recall is None else question_position(command.messages)
+    # The last revision of an open message has its place in the window already.
+    is_revised_question = former is not None and position == 0
+    if command.recall is None or position is None or is_revised_question:
+        # An app may append a question only with its answer, whose call has renewed the cache.
+        is_answered = len(items) > 1 and any(item.role == "assistant" for item in items)
+        at_ms = 0 if is_answered else context.meta.last_message_at_ms
+        return compact(context.window, plan, arrival(items[-1], at_ms, earlier_ms)), None
+    outcome, recalled = compact_with_recall(context, plan, command.recall, items[position].seq)
+    if command.recall.embeddings != "off":
+        recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
+    return outcome, recalled
 
 
 def _add_messages(
@@ -547,28 +566,10 @@ def _record_message(
     former: Former | None,
     precedes: int,
 ) -> MessageItem:
+    """Store a new or updated message in the history, and return its item for the window."""
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
-    if former is None:
-        parent, seq = meta.head_seq, meta.last_seq + 1
-        meta.last_seq, meta.tree = (
-            seq,
-            meta.tree if parent == seq - 1 else meta.tree.with_message(seq),
-        )
-        is_leading = history.prompt_seq == parent
-        # Some formats send tool results with the role "user". Those are not questions.
-        if message.role == "user" and not (message.parts and message.parts[0].kind == RESULT):
-            history.questions = (*history.questions[1 - QUESTIONS_MAX :], (seq, meta.version))
-    else:
-        seq = former.row.seq
-        parent = meta.tree.parent(seq)
-        is_leading = history.prompt_seq >= parent and seq in meta.branch
-    is_prompt = message.role in SYSTEM_ROLES and (
-        is_leading or bool(former and former.info.is_prompt)
-    )
-    if is_leading:
-        stays = is_prompt or all(part.is_unseen() for part in message.parts)
-        history.prompt_seq = max(history.prompt_seq, seq) if stays else parent
+    seq, parent, is_prompt = _place_in_history(meta, message, former)
     if message.id is not None or message.window_version is not None:
         fields += _answered(meta.version, message, former)
     if parent != seq - 1:
@@ -617,6 +618,35 @@ def _record_message(
             opened = OpenMessage(seq, message.id, state.clock_ms, revision, usage, bool(precedes))
             meta.opened = sorted([*meta.opened, opened], key=lambda each: each.seq)
     return live_item(seq, body, info, pinned)
+
+
+def _place_in_history(
+    meta: ContextMeta, message: PreparedMessage, former: Former | None
+) -> tuple[int, int, bool]:
+    """Give a new message its position in the history; an updated message keeps its position. Return
+    its seq, its parent's seq, and whether it is part of the system prompt."""
+    history = meta.history
+    if former is None:
+        parent, seq = meta.head_seq, meta.last_seq + 1
+        meta.last_seq, meta.tree = (
+            seq,
+            meta.tree if parent == seq - 1 else meta.tree.with_message(seq),
+        )
+        is_leading = history.prompt_seq == parent
+        # Some formats send tool results with the role "user". Those are not questions.
+        if message.role == "user" and not (message.parts and message.parts[0].kind == RESULT):
+            history.questions = (*history.questions[1 - QUESTIONS_MAX :], (seq, meta.version))
+    else:
+        seq = former.row.seq
+        parent = meta.tree.parent(seq)
+        is_leading = history.prompt_seq >= parent and seq in meta.branch
+    is_prompt = message.role in SYSTEM_ROLES and (
+        is_leading or bool(former and former.info.is_prompt)
+    )
+    if is_leading:
+        stays = is_prompt or all(part.is_unseen() for part in message.parts)
+        history.prompt_seq = max(history.prompt_seq, seq) if stays else parent
+    return seq, parent, is_prompt
 
 
 def _take_back(state: ShardState, context: Context, former: Former, new: PreparedMessage) -> None:

@@ -292,6 +292,13 @@ class Machine(ShardState):
         known = self.known_key(context, command.key, command.rules, found)
         if known is not None:
             return known, None
+        event = self._configure(context, command)
+        result = Put(False, context.meta.version, context.meta.revision)
+        self.remember(context, command.key, command.rules, result)
+        return result, event
+
+    def _configure(self, context: Context, command: PutConfig) -> Event | None:
+        """Apply new settings to an existing context. Return an event if its window has changed."""
         if command.is_override or not command.may_create:
             check_active(context)
         meta = context.meta
@@ -309,29 +316,29 @@ class Machine(ShardState):
         is_recounted = command.recounts is not None
         refilled = command.head and head_window(context, command.head, is_recounted=is_recounted)
         # All checks have passed. Nothing below may raise, because the state changes from here on.
-        event, is_changed = None, is_configured or metadata != meta.metadata
+        is_changed = is_configured or metadata != meta.metadata
         settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
         is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
-        if is_changed or command.recounts or refilled:
-            old, before = meta.config, messages_budget(meta)
-            is_recounted = config.tokenizer != old.tokenizer or command.recounts is not None
-            reconfigure(meta, config, preamble, is_recounted)
-            meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
-            meta.status, meta.tombstoned_at_ms = ACTIVE, None
-            self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
-            self.set_preamble(context, own)
-            context.plan = None
-            if command.head and refilled:
-                event = self._refill(context, command.head, refilled, command.rules)
-            else:
-                is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
-                is_changed = self._recount(context, command.recounts or (), command.rules)
-                event = self.settle(
-                    context, command.rules, is_changed=is_changed, is_bound=is_changed or is_bound
-                )
-        result = Put(False, meta.version, meta.revision)
-        self.remember(context, command.key, command.rules, result)
-        return result, event
+        if not (is_changed or command.recounts or refilled):
+            return None
+        old, before = meta.config, messages_budget(meta)
+        is_recounted = config.tokenizer != old.tokenizer or command.recounts is not None
+        reconfigure(meta, config, preamble, is_recounted)
+        meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
+        meta.status, meta.tombstoned_at_ms = ACTIVE, None
+        self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
+        self.set_preamble(context, own)
+        context.plan = None
+        if command.head and refilled:
+            return self._refill(context, command.head, refilled, command.rules)
+        has_new_limits = _limits(config) != _limits(old) or messages_budget(meta) != before
+        has_new_counts = self._recount(context, command.recounts or (), command.rules)
+        return self.settle(
+            context,
+            command.rules,
+            is_changed=has_new_counts,
+            is_bound=has_new_counts or has_new_limits,
+        )
 
     def _create(self, index: int, command: PutConfig) -> CommandResult:
         config = first_config(command, self.policies)

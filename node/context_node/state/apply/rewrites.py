@@ -279,19 +279,7 @@ def _replaced_whole(
         messages = _without_present(messages, items)
     covers = min(1, through), through
     summaries = _summaries(messages, covers, version, may_be_system=command.replace_system)
-    given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
-    waiting = {
-        id(call.item) for call in waiting_calls(links.open_calls) if call.call_id not in given
-    }
-    waiting.update(
-        id(item)
-        for item in items
-        if item.is_message(context.meta.open_seq)
-        and not any(part.call_id in given for part in item.parts)
-    )
-    kept_waiting = {
-        id(links.unit_of[position]) for position, item in enumerate(items) if id(item) in waiting
-    }
+    kept_waiting = _waiting_units(context, links, summaries)
     covered = {
         position
         for position in spans.positions_inside(0, through)
@@ -302,6 +290,25 @@ def _replaced_whole(
     new = _with_new_prefix(items, links, covered, summaries, through)
     _check_undisturbed(items, new)
     return new
+
+
+def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
+    """Return the `id()` of each group of messages that survives replacing the whole window, because
+    it is still streaming or waits for a tool result. Calls that `summaries` repeat do not count."""
+    items = context.window.items
+    given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
+    waiting = {
+        id(call.item) for call in waiting_calls(links.open_calls) if call.call_id not in given
+    }
+    waiting.update(
+        id(item)
+        for item in items
+        if item.is_message(context.meta.open_seq)
+        and not any(part.call_id in given for part in item.parts)
+    )
+    return {
+        id(links.unit_of[position]) for position, item in enumerate(items) if id(item) in waiting
+    }
 
 
 def _without_present(
