@@ -19,9 +19,9 @@ from context_node.state.api.usage import Payer, add_usage
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import (
     check_active,
-    check_floor,
     check_guards,
     check_messages_to_append,
+    check_unevictable,
     conflict,
     model_basis,
 )
@@ -143,7 +143,7 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         if message.hidden and context is not None and context.meta.history.hiding is not None:
             context.meta.history.hiding.check_room()
     if context is None:
-        return _join(state, _create_context(state, index, command), command, [])
+        return _carry_out_append(state, _create_context(state, index, command), command, [])
     known = None
     if command.recall is not None and command.recall.shared is not None:
         check_not_withdrawn(state, context, command.recall.shared)
@@ -154,7 +154,7 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         if rows:
             growth = find_growth(context.meta, command.messages, rows, state.clock_ms)
             if growth is not None:
-                return _grow(state, context, command, growth)
+                return _revise(state, context, command, growth)
             known = first_result(context.meta.tree, command.messages, rows)
     # A retry gets its original result, even if the checks below would fail by now.
     if known is not None:
@@ -164,12 +164,12 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
     if command.parent is not None or context.meta.tree.head is not None:
         return _branch_off(state, context, command)
     is_beginning = context.meta.history.prompt_seq == context.meta.last_seq
-    check_floor(context.window, command, is_beginning=is_beginning)
+    check_unevictable(context.window, command, is_beginning=is_beginning)
     missing = missing_calls(context.window, command.messages)
     if missing and context.meta.last_seq:
         _check_found(command, missing)
-        return _join(state, context, command, _return_calls(context, command, missing))
-    return _join(state, context, command, [])
+        return _carry_out_append(state, context, command, _return_calls(context, command, missing))
+    return _carry_out_append(state, context, command, [])
 
 
 def _create_context(state: ShardState, index: int, command: AppendMessages) -> Context:
@@ -177,7 +177,7 @@ def _create_context(state: ShardState, index: int, command: AppendMessages) -> C
     if command.create is None or (command.parent is not None and command.parent.seq):
         raise not_found(command.context_id)
     check_guards(command, 0, 0)
-    check_floor(Window(), command, is_beginning=True)
+    check_unevictable(Window(), command, is_beginning=True)
     config = first_config(
         PutConfig(command.context_id, command.at_ms, command.rules, command.create),
         state.policies,
@@ -198,19 +198,21 @@ def _branch_off(state: ShardState, context: Context, command: AppendMessages) ->
     if switch is not None:
         window, parent, prompt_seq = switch.window, switch.head.seq, switch.head.prompt_seq
     check_may_branch(meta, parent)
-    check_floor(window, command, is_beginning=prompt_seq == parent)
+    check_unevictable(window, command, is_beginning=prompt_seq == parent)
     missing = missing_calls(window, command.messages) if parent else []
     _check_found(command, missing)
     # All checks have passed. Nothing below may raise, because the state changes from here on.
     if switch is not None:
         carry_out_switch(state, context, switch, command.rules)
-    result, event = _join(state, context, command, _return_calls(context, command, missing))
+    result, event = _carry_out_append(
+        state, context, command, _return_calls(context, command, missing)
+    )
     if switch is not None and event is not None:
         event = msgspec.structs.replace(event, compacted=True)
     return result, event
 
 
-def _grow(
+def _revise(
     state: ShardState, context: Context, command: AppendMessages, growth: Growth
 ) -> CommandOutcome:
     """Update an unfinished message, and append any new messages that follow it in the command."""
@@ -234,7 +236,7 @@ def _grow(
                 f"A revision cannot hide message {seq}; use PUT /messages/{seq}/hidden.",
                 field="hidden",
             )
-        former, window = _former(context, rows[position])
+        former, window = _prepare_revision(context, rows[position])
         head = meta.tree.parent(seq) if former.is_at_end else head
         joining = (revised, *new) if former.is_in_window else new
         # The leader may have found the call in the revision that is replaced.
@@ -244,17 +246,17 @@ def _grow(
         ]
         command, new = msgspec.structs.replace(command, found=tuple(found)), (revised, *new)
     command = msgspec.structs.replace(command, messages=new)
-    check_floor(window, command, is_beginning=meta.history.prompt_seq >= head)
+    check_unevictable(window, command, is_beginning=meta.history.prompt_seq >= head)
     missing = missing_calls(window, joining)
     _check_found(command, missing)
     # All checks have passed. Nothing below may raise, because the state changes from here on.
     context.window = window
     late = _return_calls(context, command, missing)
     resent = Resent(rows[0].seq, rows[-1].seq, sum([message.tokens for message in known]))
-    return _join(state, context, command, late, former, resent)
+    return _carry_out_append(state, context, command, late, former, resent)
 
 
-def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
+def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
     """Return an unfinished message's state before an update, and the window to put the update into.
     If the message ends the window, that is a copy without it."""
     meta, window, seq = context.meta, context.window, row.seq
@@ -274,7 +276,7 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
     )
     is_listed = any(entry.seq == seq for entry in list_entries(items))
     rest, is_rewritten = without_message(window, seq) if is_at_end else (window, False)
-    former = Former(
+    former = FormerRevision(
         row=row,
         opened=opened,
         info=info,
@@ -315,7 +317,7 @@ def _return_calls(context: Context, command: AppendMessages, missing: list[str])
     return seqs
 
 
-class Former(NamedTuple):
+class FormerRevision(NamedTuple):
     """The state of an unfinished message before a command updates it."""
 
     row: IdRow
@@ -346,12 +348,12 @@ class Resent(NamedTuple):
     tokens: int
 
 
-def _join(
+def _carry_out_append(
     state: ShardState,
     context: Context,
     command: AppendMessages,
     late: list[int],
-    former: Former | None = None,
+    former: FormerRevision | None = None,
     resent: Resent | None = None,
 ) -> CommandOutcome:
     """Add the messages of a validated append, compact the window, and return the result. `late` has
@@ -407,7 +409,7 @@ def _compact_after_append(
     command: AppendMessages,
     plan: Plan,
     items: list[MessageItem],
-    former: Former | None,
+    former: FormerRevision | None,
     earlier_ms: int,
 ) -> tuple[Outcome, RecallResult | None]:
     """Compact a window that has just received `items`, and recall earlier messages if the command
@@ -430,7 +432,7 @@ def _add_messages(
     state: ShardState,
     context: Context,
     command: AppendMessages,
-    former: Former | None,
+    former: FormerRevision | None,
     late: list[int],
 ) -> list[MessageItem]:
     """Add the command's messages to the history and the window. `late` is extended with the seqs of
@@ -481,7 +483,7 @@ def _charge(
     context: Context,
     payer: Payer,
     message: PreparedMessage,
-    former: Former | None,
+    former: FormerRevision | None,
 ) -> None:
     """Add the usage of a message to the ledger, before the message joins the window."""
     usage = message.usage
@@ -489,13 +491,13 @@ def _charge(
     at_ms = min(message.at_ms or state.clock_ms, state.clock_ms)
     # A streamed answer is one model call, so later saves add only the difference.
     if former is None or former.opened.usage is None:
-        left_out = _left_out(context, usage.input_tokens, former.row.estimate if former else 0)
+        left_out = _saved_tokens(context, usage.input_tokens, former.row.estimate if former else 0)
         state.changes.add_charge(Charge(at_ms, payer, usage, left_out))
     elif any((added := difference(former.opened.usage, usage)).counts):
         state.changes.add_charge(Charge(at_ms, payer, added, calls=0))
 
 
-def _left_out(context: Context, billed: int, own: int) -> int:
+def _saved_tokens(context: Context, billed: int, own: int) -> int:
     """Estimate how many tokens a model call saved compared with sending the whole visible history.
     `billed` is its input, and `own` is the size of its answer as stored so far."""
     meta, preamble = context.meta, extra_tokens(context.meta)
@@ -516,7 +518,7 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 
 
 def _mark_changes(
-    state: ShardState, context: Context, former: Former | None, late: list[int]
+    state: ShardState, context: Context, former: FormerRevision | None, late: list[int]
 ) -> None:
     """Finalize overdue unfinished messages, and record which earlier messages the append has
     changed (W6)."""
@@ -538,7 +540,7 @@ def _note_extension(
     context: Context,
     added: list[MessageItem],
     items_before: int,
-    former: Former | None,
+    former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
     """Update a window's stored form and stable prefix after an append that changed only its end."""
@@ -563,7 +565,7 @@ def _record_message(
     state: ShardState,
     context: Context,
     message: PreparedMessage,
-    former: Former | None,
+    former: FormerRevision | None,
     precedes: int,
 ) -> MessageItem:
     """Store a new or updated message in the history, and return its item for the window."""
@@ -571,7 +573,7 @@ def _record_message(
     fields, digest, pinned = message.fields, message.digest, message.pinned
     seq, parent, is_prompt = _place_in_history(meta, message, former)
     if message.id is not None or message.window_version is not None:
-        fields += _answered(meta.version, message, former)
+        fields += _window_version_fields(meta.version, message, former)
     if parent != seq - 1:
         fields = b'"parent":%d,%b' % (parent, fields)
     revision, usage, opened_version = 0, message.usage, 0
@@ -580,7 +582,7 @@ def _record_message(
         fields = b'"revision":%d,%b' % (revision, fields)
         digest, pinned = with_former(digest, former.row), pinned or former.is_pinned
         usage = usage or former.opened.usage
-        _take_back(state, context, former, message)
+        _undo_former_revision(state, context, former, message)
     if message.files:
         add_files(state, context, seq, message.files)
     if usage is not None:
@@ -621,7 +623,7 @@ def _record_message(
 
 
 def _place_in_history(
-    meta: ContextMeta, message: PreparedMessage, former: Former | None
+    meta: ContextMeta, message: PreparedMessage, former: FormerRevision | None
 ) -> tuple[int, int, bool]:
     """Give a new message its position in the history; an updated message keeps its position. Return
     its seq, its parent's seq, and whether it is part of the system prompt."""
@@ -649,7 +651,9 @@ def _place_in_history(
     return seq, parent, is_prompt
 
 
-def _take_back(state: ShardState, context: Context, former: Former, new: PreparedMessage) -> None:
+def _undo_former_revision(
+    state: ShardState, context: Context, former: FormerRevision, new: PreparedMessage
+) -> None:
     """Before a message is updated, remove its old revision from the context's totals and unfinished
     messages, and release the files that `new` no longer has."""
     meta, history = context.meta, context.meta.history
@@ -675,7 +679,9 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
         meta.history.preview = Preview(text, seq if text else 0)
 
 
-def _answered(version: int, message: PreparedMessage, former: Former | None) -> bytes:
+def _window_version_fields(
+    version: int, message: PreparedMessage, former: FormerRevision | None
+) -> bytes:
     """Return the extra JSON fields that say which window an answer was written for
     (`window_version`), and how many of its parts are outdated (`overtaken`). `version` is the
     context's version after the append."""

@@ -105,7 +105,7 @@ def conflict(context: Context, message: str) -> VersionConflict:
     return VersionConflict(message, version=context.meta.version, last_seq=context.meta.last_seq)
 
 
-def check_floor(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
+def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
     """Raise `Unprocessable` if an append would add too much that cannot be evicted: system
     messages, pins, or tool calls without results. `is_beginning` says that the history has only
     system messages so far."""

@@ -349,7 +349,7 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
         return Done(), None
     if len(rows.rewrites(context.ordinal, command.first_version, meta.version)) == REWRITES_MAX:
         raise Stale("The context has more past windows than one command reads.")
-    _note(meta, scope)
+    _note_erasure(meta, scope)
     _erase_messages(state, context, scope, rows)
     drop_files(state, context, scope.seq)
     _erase_past(state, context, command, scope, rows)
@@ -362,7 +362,7 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
     return Rewritten(meta.version), event
 
 
-def _note(meta: ContextMeta, scope: ErasureScope) -> None:
+def _note_erasure(meta: ContextMeta, scope: ErasureScope) -> None:
     meta.opened = [each for each in meta.opened if each.seq != scope.seq]
     meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != scope.seq))
     if scope.reaches(meta.history.preview):

@@ -337,7 +337,7 @@ class Machine(ShardState):
             context,
             command.rules,
             is_changed=has_new_counts,
-            is_bound=has_new_counts or has_new_limits,
+            must_compact=has_new_counts or has_new_limits,
         )
 
     def _create(self, index: int, command: PutConfig) -> CommandResult:
@@ -378,13 +378,13 @@ class Machine(ShardState):
         event = None
         if metadata != meta.metadata:
             meta.metadata = metadata
-            event = self.settle(context, command.rules, is_changed=False, is_bound=False)
+            event = self.settle(context, command.rules, is_changed=False, must_compact=False)
         return Put(False, meta.version, meta.revision), event
 
     def _report_usage(self, context: Context, command: ReportUsage) -> CommandOutcome:
         meta = context.meta
-        is_bound = context.calibrate(command.extra_tokens)
-        event = self.settle(context, command.rules, is_changed=False, is_bound=is_bound)
+        must_compact = context.calibrate(command.extra_tokens)
+        event = self.settle(context, command.rules, is_changed=False, must_compact=must_compact)
         return Put(False, meta.version, meta.revision), event
 
     def _note_usage(self, command: NoteUsage) -> None:

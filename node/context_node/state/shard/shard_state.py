@@ -347,16 +347,16 @@ class ShardState:
         return context
 
     def settle(
-        self, context: Context, rules: Rules, *, is_changed: bool, is_bound: bool
+        self, context: Context, rules: Rules, *, is_changed: bool, must_compact: bool
     ) -> Event | None:
         """Finish a change to a context's settings or metadata, and increment its revision.
 
-        The window is compacted if its limits have changed (`is_bound`) or its policy was updated.
-        `is_changed` says that the command has already changed the window.
+        The window is compacted if `must_compact` is set or its policy was updated. `is_changed`
+        says that the command has already changed the window.
         """
         outcome = NOTHING
         is_changed |= self.leave_scope(context)
-        if is_bound or self.follows_newer_policy(context):
+        if must_compact or self.follows_newer_policy(context):
             outcome = compact(context.window, self.plan(context, rules))
         event = None
         if outcome.changed or is_changed or context.meta.window.preamble.version is None:
