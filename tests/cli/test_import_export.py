@@ -385,8 +385,11 @@ def test_export_never_overwrites_a_file(node: RunningNode, tmp_path: Path) -> No
     result = run_command("export", str(tmp_path / "out.jsonl"), "--url", node.url)
     assert result.returncode == 2 and "already exists" in result.stderr.decode()
     assert (tmp_path / "out.jsonl").read_text() == "precious\n"
-    result = run_command("export", str(tmp_path / "out.jsonl"), "--resume", "--url", node.url)
-    assert result.returncode == 2 and "is not an export" in result.stderr.decode()
+    for text in "precious\n", "precious", "two\nlines":
+        (tmp_path / "out.jsonl").write_text(text)
+        result = run_command("export", str(tmp_path / "out.jsonl"), "--resume", "--url", node.url)
+        assert result.returncode == 2 and "is not an export" in result.stderr.decode()
+        assert (tmp_path / "out.jsonl").read_text() == text
 
 
 @pytest.mark.slow

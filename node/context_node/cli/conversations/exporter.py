@@ -35,6 +35,7 @@ from context_node.server.exits import CannotStart
 from contextstore import AsyncStore, NotFound
 
 SPOOL_BYTES = 4 << 20
+LINE_START = b'{"id":"'
 TAIL_BYTES = 1 << 16
 
 
@@ -156,12 +157,12 @@ def resume_point(path: Path) -> str:
     try:
         with path.open("r+b") as file:
             end = _line_start(file, file.seek(0, os.SEEK_END))
-            file.truncate(end)
-            if not end:
-                return ""
             file.seek(_line_start(file, end - 1))
-            found = msgspec.json.decode(file.readline())
-            return str(found["id"])
+            if not end and not LINE_START.startswith(file.read(len(LINE_START))):
+                raise CannotStart(f"{path} is not an export. Use another file.")
+            last_id = str(msgspec.json.decode(file.readline())["id"]) if end else ""
+            file.truncate(end)  # Only now, so that a file of another kind loses nothing.
+            return last_id
     except FileNotFoundError:
         return ""
     except OSError as error:
