@@ -171,9 +171,10 @@ def test_an_unknown_variable_causes_a_warning_unless_it_has_a_known_purpose() ->
     assert loaded.warnings == ("CONTEXTSTORE_PROT is not a setting of this version and is ignored",)
 
 
-def test_a_kubernetes_service_link_is_not_mistaken_for_the_port() -> None:
-    loaded = load_settings(env={"CONTEXTSTORE_PORT": "tcp://10.0.0.1:4000"})
-    assert loaded.settings.port == 4000
+def test_a_kubernetes_service_link_is_not_mistaken_for_the_port(tmp_path: Path) -> None:
+    config = toml(tmp_path, "port = 1001")
+    loaded = load_settings(env={"CONTEXTSTORE_PORT": "tcp://10.0.0.1:4000"}, config=config)
+    assert loaded.settings.port == 1001
     assert loaded.warnings == (
         "CONTEXTSTORE_PORT looks like a Kubernetes service link and is ignored",
     )

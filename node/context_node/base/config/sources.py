@@ -93,15 +93,13 @@ def load_settings(
     values: dict[str, object] = dict(defaults or {})
     origins: dict[str, str] = {}
     for row in rows.values():
+        # If a Service is named `contextstore`, Kubernetes sets such variables in every pod.
+        if is_service_link := env.get(row.env, "").startswith("tcp://"):
+            warnings.append(f"{row.env} looks like a Kubernetes service link and is ignored")
         if flags.get(row.name) is not None:
             raw, origin = flags[row.name], row.flag
-        elif row.env in env:
+        elif row.env in env and not is_service_link:
             raw, origin = env[row.env], row.env
-            if env[row.env].startswith("tcp://"):
-                # If a Service is named `contextstore`, Kubernetes sets this variable in every pod
-                # of the namespace.
-                warnings.append(f"{row.env} looks like a Kubernetes service link and is ignored")
-                continue
         elif row.name in from_file:
             raw, origin = from_file[row.name], f"{row.name} in {config}"
         else:
