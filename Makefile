@@ -120,7 +120,7 @@ image: ## Build the container image with Docker (IMAGE=REPOSITORY:TAG)
 	docker build --build-arg VERSION=$(VERSION) --tag "$(IMAGE)" .
 
 clean: ## Remove .venv, caches and build results, but no data
-	rm -rf $(VENV) build dist site node/*.egg-info windows/*.egg-info node/context_node/*.so \
+	rm -rf $(VENV) build dist site node/*.egg-info library/*.egg-info node/context_node/*.so \
 		.mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
 # Rarer checks, which CONTRIBUTING.md describes.
@@ -168,10 +168,10 @@ $(VENV)/.python: requirements/build.lock
 
 RUST_SOURCES := $(wildcard $(addprefix node/native/,Cargo.toml Cargo.lock src/*.rs src/*/*.rs))
 
-$(VENV)/.node: $(VENV)/.python requirements/node.lock pyproject.toml clients/python/pyproject.toml windows/pyproject.toml $(RUST_SOURCES)
+$(VENV)/.node: $(VENV)/.python requirements/node.lock pyproject.toml clients/python/pyproject.toml library/pyproject.toml $(RUST_SOURCES)
 	@echo "Installing the packages of a node"
 	@$(INSTALL) --quiet --require-hashes -r requirements/node.lock
-	@$(INSTALL) --quiet --no-deps --no-build-isolation -e windows -e clients/python
+	@$(INSTALL) --quiet --no-deps --no-build-isolation -e library -e clients/python
 	@echo "Building the Rust extension (a minute or two the first time)"
 	@$(WITH) rust $(INSTALL) --no-deps --no-build-isolation --reinstall -e .
 	@touch $@
@@ -193,8 +193,8 @@ $(VENV)/.tests: $(VENV)/.installed
 
 # For the image and for systemd. setuptools would keep deleted modules in build/lib*.
 wheel: $(VENV)/.python
-	rm -rf build/wheel build/lib* clients/python/build windows/build
-	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./windows ./clients/python
+	rm -rf build/wheel build/lib* clients/python/build library/build
+	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./library ./clients/python
 
 chat-nextjs: $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build

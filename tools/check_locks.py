@@ -59,7 +59,7 @@ def problems() -> Iterator[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     runtime: list[str] = project["project"]["dependencies"]
     # These are installed from this repository, so the locks have only their dependencies.
-    for folder in ("windows", "clients/python"):
+    for folder in ("library", "clients/python"):
         own = tomllib.loads((ROOT / folder / "pyproject.toml").read_text())["project"]
         if (pin := f"{own['name']}=={own['version']}") not in runtime:
             yield f"pyproject.toml: the dependencies lack {pin}"

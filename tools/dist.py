@@ -27,7 +27,7 @@ LOCKS = {
 VERSIONED = (
     "pyproject.toml",
     "node/native/Cargo.toml",
-    "windows/pyproject.toml",
+    "library/pyproject.toml",
     "clients/python/pyproject.toml",
     "clients/python/contextstore/core/options.py",
     "clients/typescript/package.json",
@@ -96,7 +96,7 @@ def build_server(source: Path, built: Path) -> None:
 
 def build_pure_wheels(source: Path, built: Path) -> None:
     print("Building the library and the Python client", flush=True)
-    run(*BUILD, "--out-dir", built, source / "windows")
+    run(*BUILD, "--out-dir", built, source / "library")
     run(*BUILD, "--out-dir", built, source / "clients/python")
 
 

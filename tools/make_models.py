@@ -1,4 +1,4 @@
-"""Generates windows/context_windows/models/listed.toml: the sizes and media of hosted models.
+"""Generates library/context_windows/models/listed.toml: the sizes and media of hosted models.
 
 The figures come from the table in litellm's wheel. All other facts about models are in
 families.toml, which is written by hand. This prints the names in litellm's table that would get a

@@ -1,4 +1,4 @@
-"""Packs the vocabularies of published tokenizers into windows/context_windows/tokens/ranks/.
+"""Packs the vocabularies of published tokenizers into library/context_windows/tokens/ranks/.
 
 Downloads nothing. Give it packages or `.tiktoken` files; docs/design/formats.md has the reasons:
 

@@ -55,7 +55,7 @@ def main() -> None:
         files, is_made_up = [SAMPLE], True
         # Opus caches nothing so short.
         others = with_budgets(["--model=claude-sonnet-4-5", *others], 2_000)
-    path = os.pathsep.join([str(ROOT / "windows"), str(install("demo"))])
+    path = os.pathsep.join([str(ROOT / "library"), str(install("demo"))])
     plot = "build/made-up-replay.svg" if is_made_up else "build/replay.svg"
     command = [sys.executable, "-m", "context_windows", "replay", *map(str, files)]
     command += ["--plot", plot, *with_budgets(others, 32_000, 64_000)]

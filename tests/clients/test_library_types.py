@@ -29,7 +29,7 @@ def output(*command: str | Path, folder: Path) -> str:
 @pytest.mark.slow
 @pytest.mark.full
 def test_mypy_finds_exactly_the_wrong_calls(tmp_path: Path) -> None:
-    (tmp_path / "mypy.ini").write_text(f"[mypy]\nstrict = True\nmypy_path = {ROOT / 'windows'}\n")
+    (tmp_path / "mypy.ini").write_text(f"[mypy]\nstrict = True\nmypy_path = {ROOT / 'library'}\n")
     cache = f"--cache-dir={PYTHON_SDKS.folder / 'mypy'}"  # Reading the SDKs takes half a minute.
     flags = "--follow-imports=silent", f"--python-executable={PYTHON}", cache
     said = output(sys.executable, "-m", "mypy", *flags, CALLS, folder=tmp_path)
@@ -39,7 +39,7 @@ def test_mypy_finds_exactly_the_wrong_calls(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.full
 def test_pyright_finds_exactly_the_wrong_calls(tmp_path: Path) -> None:
-    settings = {"extraPaths": [str(ROOT / "windows")], "reportUnnecessaryComparison": "error"}
+    settings = {"extraPaths": [str(ROOT / "library")], "reportUnnecessaryComparison": "error"}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
     flags = "--outputjson", "--pythonpath", PYTHON
     said = output(PYTHON, "-m", "pyright", *flags, CALLS, folder=tmp_path)

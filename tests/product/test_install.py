@@ -94,12 +94,12 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
 
     uv, python = (sys.executable, "-m", "uv", "--quiet"), tmp_path / "venv/bin/python"
     install = *uv, "pip", "install", "-p", python, "--only-binary=:all:"
-    for folder in ("windows", "tests/library", "tests/support"):
+    for folder in ("library", "tests/library", "tests/support"):
         ignored = shutil.ignore_patterns("build", "*.egg-info")
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=ignored)
     run(*uv, "venv", "-p", tool("programs").install(program) / "python", "venv")
-    run(*install, "--no-binary=context-windows", "./windows", "pytest")
-    shutil.rmtree(tmp_path / "windows")
+    run(*install, "--no-binary=context-windows", "./library", "pytest")
+    shutil.rmtree(tmp_path / "library")
     of_extra = "--ignore=tests/library/test_replay.py"  # `make demo` installs that extra.
     options = "-Werror", "-Wignore::pytest.PytestUnknownMarkWarning", "-opythonpath=tests"
     run(python, "-m", "pytest", "-q", "--rootdir=.", *options, of_extra, "tests/library")

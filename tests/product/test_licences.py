@@ -38,10 +38,10 @@ def test_the_notice_names_each_crate_npm_package_and_vocabulary() -> None:
 
     assert crates - BUILD_CRATES <= named_in("Rust crates")
     assert bundled <= named_in("Web pages")
-    assert set(VOCABULARIES) == named_in("Vocabularies", "windows/NOTICE")
+    assert set(VOCABULARIES) == named_in("Vocabularies", "library/NOTICE")
 
 
 def test_each_package_has_a_copy_of_the_licence() -> None:
-    for package in ("clients/python", "clients/typescript", "windows"):
+    for package in ("clients/python", "clients/typescript", "library"):
         copy = ROOT / package / "LICENSE"
         assert copy.read_bytes() == (ROOT / "LICENSE").read_bytes()

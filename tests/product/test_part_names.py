@@ -10,7 +10,7 @@ import pytest
 from context_windows.messages import binary, media, parts
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = (ROOT / "node/context_node", ROOT / "windows/context_windows")
+PACKAGES = (ROOT / "node/context_node", ROOT / "library/context_windows")
 OWNERS = ("messages", "state/messages", "formats", "readers", "frameworks")
 WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")
 """These also have the names of JSON Schema."""

@@ -21,7 +21,7 @@ from support.patterns.texts import costly_text, texts
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (
     "node/context_node",
-    "windows/context_windows",
+    "library/context_windows",
     "gateway/context_gateway",
     "operator/context_operator",
     "clients/python/contextstore",

@@ -69,7 +69,7 @@ def test_every_number_in_the_source_is_explained() -> None:
     explained = set(re.findall(r"^- \*\*([A-Z]\d+)\*\* ", PAGE + RULES, re.MULTILINE))
     named = {
         number
-        for folder in ("node/context_node", "windows/context_windows", "node/native/src", "tests")
+        for folder in ("node/context_node", "library/context_windows", "node/native/src", "tests")
         for path in (ROOT / folder).rglob("*")
         if path.suffix in (".py", ".pyi", ".rs")
         for number in re.findall(r"\b[HIPSW]\d{1,2}\b", path.read_text(encoding="utf-8"))

@@ -87,7 +87,7 @@ def test_no_pattern_repeats_a_plain_group_possessively() -> None:
     (https://github.com/python/cpython/issues/106052). `(?>…)*+` is correct on every release."""
     found = [
         f"{file.relative_to(ROOT)}: {line.strip()}"
-        for folder in ("node", "gateway", "operator", "clients/python", "windows")
+        for folder in ("node", "gateway", "operator", "clients/python", "library")
         for file in (ROOT / folder).rglob("*.py")
         for line in file.read_text("utf-8").splitlines()
         for repeat in POSSESSIVE_GROUP_END.finditer(line)

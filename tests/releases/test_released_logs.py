@@ -22,7 +22,7 @@ from support.releases.logs import FrozenLog, differences, digests, read_logs, un
 
 GATES = [
     (str(path), number)
-    for folder in ("windows/context_windows", "node/context_node/state")
+    for folder in ("library/context_windows", "node/context_node/state")
     for path in sorted((ROOT / folder).rglob("*.py"))
     for number, line in enumerate(path.read_text("utf-8").splitlines(), 1)
     if "previous_rules.apply_to(" in line

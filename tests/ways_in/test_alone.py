@@ -34,7 +34,7 @@ def test_a_middleware_holds_with_only_its_framework_installed(recipe: str, tmp_p
 def install(packages: list[str], folder: Path) -> Path:
     """Install the packages at their locked versions into a new environment. Returns its Python."""
     ignored = shutil.ignore_patterns("build", "*.egg-info")
-    shutil.copytree(ROOT / "windows", folder / "windows", ignore=ignored)
+    shutil.copytree(ROOT / "library", folder / "library", ignore=ignored)
     locked = re.findall(r"(?m)^\w[^\\\n]*", (ROOT / PYTHON_SDKS.lock).read_text())
     (folder / "constraints.txt").write_text("\n".join(locked))
     for arguments in (
@@ -47,7 +47,7 @@ def install(packages: list[str], folder: Path) -> Path:
 
 
 def test_each_middleware_has_a_recipe_that_names_its_packages() -> None:
-    modules = {path.stem for path in (ROOT / "windows/context_windows/frameworks").glob("[!_]*.py")}
+    modules = {path.stem for path in (ROOT / "library/context_windows/frameworks").glob("[!_]*.py")}
     code = "\n".join(run.code(1_000) for run in RUNS)
     assert set(re.findall(r"context_windows\.frameworks\.(\w+)", code)) == modules
 

@@ -48,7 +48,7 @@ def module_source(module: str) -> str:
 def module_with(part: str) -> str:
     """The module whose source has `part`. Raises ValueError unless exactly one has it."""
     root = Path(__file__).parents[3]
-    paths = [*root.glob("node/context_node/**/*.py"), *root.glob("windows/context_windows/**/*.py")]
+    paths = [*root.glob("node/context_node/**/*.py"), *root.glob("library/context_windows/**/*.py")]
     found = [path for path in paths if part in path.read_text()]
     if len(found) != 1:
         raise ValueError(f"this part occurs in {len(found)} modules, not in one:\n{part}")

@@ -11,7 +11,7 @@ from support.machine.project_tools import tool
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-SOURCES = ("clients/python", "gateway", "node", "operator", "tests", "windows")
+SOURCES = ("clients/python", "gateway", "node", "operator", "tests", "library")
 
 
 class Environment(NamedTuple):
@@ -61,7 +61,7 @@ class Environment(NamedTuple):
 PYTHON_SDKS = Environment(
     "frameworks",
     "tests/clients/frameworks/requirements.lock",
-    sources=("clients/python", "windows"),
+    sources=("clients/python", "library"),
 )
 """Real SDKs and frameworks for the Python client (400 MB)."""
 

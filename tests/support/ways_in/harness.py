@@ -151,7 +151,7 @@ class Harness:
         return self._apps[run.framework]
 
     def _python(self, run: Run) -> Command:
-        path = ":".join(str(ROOT / folder) for folder in ("clients/python", "windows", "tests"))
+        path = ":".join(str(ROOT / folder) for folder in ("clients/python", "library", "tests"))
         command = ["-m", "support.ways_in.python_app"]
         if self._is_short:
             return Command([sys.executable, *command, "--plain-sdks"], {"PYTHONPATH": path})

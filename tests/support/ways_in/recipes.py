@@ -58,7 +58,7 @@ class Recipe(msgspec.Struct, forbid_unknown_fields=True):
     """Whether OpenAI's URL leads to a gateway. The gateway has the budget then, not the code."""
     packages: list[str] = []
     """For a middleware of the library, the arguments of `pip install` that its runs need, such as
-    `./windows[anthropic]`. The recipe must also pass in an environment that has nothing else."""
+    `./library[anthropic]`. The recipe must also pass in an environment that has nothing else."""
     for_comparison: bool = False
     """Whether this is the framework's own way to shorten a conversation. The table shows its
     figures, but no test runs it, and its faults are no failure."""
