@@ -107,7 +107,7 @@ class Store:
         discover: bool = True,
         http: HttpClient | None = None,
     ) -> None:
-        """Sends nothing yet.
+        """Create a client. No request is sent until the first call.
 
         Args:
             url: One node or several, as a list or separated by commas. By default
@@ -152,7 +152,8 @@ class Store:
         tools: Tools | EllipsisType | None = ...,
         retention: str | EllipsisType | None = ...,
     ) -> "Context":
-        """One conversation. This sends nothing: the context begins with its first message.
+        """Return a handle for one conversation. No request is sent, because a context is created by
+        its first message.
 
             chat = store.context("chat-42", model="gpt-5.2", policy="last_n")
 
@@ -176,12 +177,12 @@ class Store:
             model: The model that gets the windows. It decides how tokens are counted.
             instructions: The system prompt. It counts against the budget, and each window has it.
                 None removes it, so that the policy's applies.
-            tools: The same for the definitions of tools, in the shape of any SDK.
+            tools: Tool definitions in any SDK's format. They are handled like `instructions`.
             retention: Time without a write after which it is purged, such as `30d`, or `forever`.
                 None removes it, so that the policy's or the cluster's applies.
 
         Raises:
-            ValueError: The id is empty or no text.
+            ValueError: The id is empty or not a string.
         """
         settings = build_settings(
             model=model,
@@ -207,7 +208,7 @@ class Store:
         status: str = "active",
         newest_first: bool = False,
     ) -> Generator[ContextInfo, None, None]:
-        """The contexts, read page by page. The arguments are those of `list_page`.
+        """Iterate over the contexts, fetching them page by page. See `list_page` for the arguments.
 
         for info in store.list(metadata={"user": "42"}):
             print(info.id, info.last_seq)
@@ -235,7 +236,7 @@ class Store:
         limit: int = 100,
         cursor: str | None = None,
     ) -> ContextList:
-        """One page of contexts, such as a user's sidebar (`GET /contexts`).
+        """Return one page of contexts, such as a user's sidebar (`GET /contexts`).
 
             page = store.list_page(metadata={"user": "42"}, newest_first=True, limit=20)
 
@@ -268,7 +269,7 @@ class Store:
         limit: int = 20,
         per_context: int = 3,
     ) -> SearchResults:
-        """The messages of many contexts that match a text, the best first (`GET /search`).
+        """Search the messages of many contexts, and return the best matches first (`GET /search`).
 
             results = store.search("refund", metadata={"user": "42"}, per_context=1)
 
@@ -286,8 +287,8 @@ class Store:
         )
 
     def profile(self, user: Mapping[str, Any]) -> Sequence[ProfileEntry]:
-        """What is remembered about a user, the oldest first (`GET /profile`). Each new context of
-        that user opens with exactly these entries, if its recall has a `scope`.
+        """Return the facts remembered about a user, oldest first (`GET /profile`). Each new context
+        of that user starts with exactly these entries, if its policy's recall has a `scope`.
 
             for entry in store.profile({"user": "42"}):
                 print(entry.id, entry.text)
@@ -314,8 +315,9 @@ class Store:
         return self._run(self._profile(user).remember(text, replaces))
 
     def forget(self, user: Mapping[str, Any], id: int) -> None:
-        """Erase an entry of a user's `profile`. Other chats no longer get quotes of its sources, up
-        to the end of the turns in which it was written (`DELETE /profile/{id}`).
+        """Erase an entry of a user's `profile` (`DELETE /profile/{id}`). The chats that it came
+        from are no longer quoted in other chats, up to the end of the turns in which it was
+        written.
 
         Raises:
             NotFound: The profile has no such entry.
@@ -348,12 +350,14 @@ class Store:
     def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
     ) -> Generator[dict[str, Any], None, None]:
-        """The contexts that `erase` would erase, each with all its `messages` (`GET /export`).
+        """Iterate over a user's contexts, each with all its `messages` (`GET /export`). The
+        arguments select contexts as in `erase`.
 
-        As lines of JSON, `contextstore import` reads them. So their ids keep the store's prefix.
+        Saved as JSON Lines, the result is valid input for `contextstore import`. For that reason
+        the ids keep the store's prefix.
 
         Raises:
-            ValueError: As for `erase`.
+            ValueError: Both arguments are empty, or a value of `metadata` is.
         """
         check_selector(prefix, metadata)
         export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata)
@@ -380,7 +384,8 @@ class Store:
         context_id: str | None = None,
         since: str | None = None,
     ) -> Generator[AuditEvent, None, None]:
-        """Erasures and administrative calls, the newest first, read page by page (`GET /audit`).
+        """Iterate over the audit trail of erasures and administrative calls, newest first (`GET
+        /audit`).
 
         The key needs the scope `admin`. One with a prefix gets the events of its own keys. Each
         argument selects events; `since` is a time in RFC 3339.
@@ -394,7 +399,7 @@ class Store:
                 return
 
     def key(self) -> KeyInfo:
-        """The prefix, limits and usage of the API key (`GET /key`)."""
+        """Return the prefix, limits and usage of the API key (`GET /key`)."""
         return self._run(key_info(self._shared.exchange))
 
     def request(
@@ -436,8 +441,8 @@ class Store:
         *,
         retry_s: float | None = None,
     ) -> T:
-        """As `request`, for a GET whose response is too large for memory. Returns the result of
-        `read`.
+        """Send a GET request whose response is too large for memory, and stream its body to `read`.
+        Returns the result of `read`.
 
         Args:
             path: The escaped path, with `/v1` and its query.
@@ -472,7 +477,8 @@ class Store:
         self.close()
 
     def _run(self, steps: Steps[T]) -> T:
-        """Take the steps of a call, and return its result."""
+        """Run a call's generator by performing each request or pause that it yields. Returns the
+        call's result."""
         outcome: Response | Lost | None = None
         try:
             while True:
@@ -554,7 +560,7 @@ class Context:
             messages: As an SDK has them: its objects, dictionaries, lists, or a whole response. A
                 message with an `id` is never appended twice. The `usage` of a response is kept.
             window: The window that the model answered. Claude's thinking is only valid with it.
-            format: The format of the messages, as in `window`. By default their shape tells it.
+            format: The format of the messages, as in `window`. By default it is detected.
             if_version: The version that the window must have.
             if_seq: The last seq that the context must have; 0 for an empty one.
             key: An idempotency key. Calls with the same key take effect once.
@@ -572,7 +578,7 @@ class Context:
             NotFound: There is no message `parent` or `replaces`.
             Conflict: A condition fails, or an id or the key was used for other content.
             TooLarge: A message or the batch exceeds a limit of the server.
-            TypeError: An argument is no message.
+            TypeError: An argument is not a message.
         """
         return self._store._run(
             self._calls.append(
@@ -624,7 +630,8 @@ class Context:
         segments: bool = True,
         cache_marks: bool = True,
     ) -> Window:
-        """The input for the model, with the `request` for its SDK (`POST /contexts/{id}/context`).
+        """Return the part of the chat that fits the model, with the `request` for its SDK (`POST
+        /contexts/{id}/context`).
 
             window = chat.window("openai")
             openai.chat.completions.create(model="gpt-5.2", **window.request)
@@ -641,10 +648,10 @@ class Context:
             explain: Adds `explanation`: what became of each message, and why.
             segments: With False, the window does not list the gaps in the history, in `segments`
                 and `omitted`. That is faster in a chat with many edits or hidden messages.
-            cache_marks: With False, the window has no marks for the prompt cache but your own.
+            cache_marks: With False, the store adds no prompt cache breakpoints.
 
         Raises:
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
             Conflict: The window does not have `if_version`.
         """
         read = WindowRead(format, model, model_family, budget, segments, cache_marks)
@@ -694,7 +701,8 @@ class Context:
         recall: bool | None = None,
         create: bool | None = None,
     ) -> Window:
-        """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
+        """Append messages and return the new window, in one request (`POST
+        /contexts/{id}/messages`).
 
             window = chat.step("openai", answer, *results, window=window)
 
@@ -755,8 +763,8 @@ class Context:
         )
 
     def report_usage(self, usage: Any, window: Window | None = None) -> None:
-        """Correct the token counts by those of the provider (`POST /contexts/{id}/usage`). That
-        helps where the model's tokenizer is not public.
+        """Report the provider's token count, so that the store can correct its estimates (`POST
+        /contexts/{id}/usage`). This helps if the model's tokenizer is not public.
 
             chat.report_usage(answer.usage, window)
 
@@ -765,7 +773,7 @@ class Context:
             window: The window that the model answered.
 
         Raises:
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
         """
         self._store._run(self._calls.report_usage(usage, window))
 
@@ -778,8 +786,8 @@ class Context:
         regenerate: str | None = None,
         recall: bool | None = None,
     ) -> "Turn":
-        """Begin a turn of a chat, or return to it. If another worker is answering, this waits for
-        its answer. `Turn` shows the call.
+        """Store a question and start answering it, or resume an earlier attempt. If another worker
+        is already answering, wait for its answer. See `Turn` for an example.
 
         Args:
             question: One message with an `id`. The id stays the same when the question is sent
@@ -811,6 +819,7 @@ class Context:
         try:
             self._store._run(turn._calls.begin())
         except BaseException as error:
+            # The caller never gets the turn, so its lease must be released here.
             turn.__exit__(type(error), error, None)
             raise
         return turn
@@ -820,7 +829,7 @@ class Context:
         /contexts/{id}/stop`). Their text so far stays. Returns their number.
 
         Raises:
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
         """
         return self._store._run(self._calls.stop())
 
@@ -832,8 +841,8 @@ class Context:
         branch: Branch = "active",
         media: Media = "inline",
     ) -> Generator[dict[str, Any], None, None]:
-        """The messages of the active branch, read page by page. A context that has not begun has
-        none.
+        """Iterate over the messages of the active branch, fetching them page by page. A context
+        that does not exist yet has no messages.
 
             messages = [each for each in chat.history("openai")]
 
@@ -872,8 +881,8 @@ class Context:
         format: str = "parts",
         media: Media = "inline",
     ) -> Page:
-        """The newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A context
-        that has not begun has none.
+        """Return the newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A
+        context that has not begun has none.
 
             page = chat.page(limit=20)
             if page.previous is not None:
@@ -892,8 +901,8 @@ class Context:
         )
 
     def search(self, text: str, *, limit: int = 20, branch: Branch = "active") -> SearchResults:
-        """The messages of the history that match a text, the best first
-        (`GET /contexts/{id}/search`). A context that has not begun has none.
+        """Search this context's history, and return the best matches first (`GET
+        /contexts/{id}/search`). A context that does not exist yet has no results.
 
             for result in chat.search("order number"):
                 print(result.seq, result.snippet)
@@ -912,9 +921,10 @@ class Context:
     def run_history_tool(
         self, name: str, input: Any, *, chars_max: int = history_tools.READ_CHARS
     ) -> str:
-        """Run a call of one of `history_tools`, on the active branch without hidden messages, and
-        in the scope of its recall. Returns the text for the model. A wrong call, an unknown name
-        and `Unavailable` give a text that says what to do.
+        """Execute a model's call of one of the `history_tools`, and return the result text for the
+        model. The tools see only the visible messages of the active branch, and other chats in the
+        policy's recall scope. An invalid call or an unavailable store gives a text that tells the
+        model what to do.
 
             content = chat.run_history_tool(call["name"], call["input"])
 
@@ -941,14 +951,15 @@ class Context:
         on_erased: Callable[[int], object] | None = None,
         on_hidden: Callable[[dict[str, Any]], object] | None = None,
     ) -> Generator[dict[str, Any], None, None]:
-        """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
+        """Yield the messages after `after_seq`, and then each new message as it arrives (`GET
+        /contexts/{id}/stream`).
 
             for message in chat.follow(after_seq=page.head_seq):
                 print(message["seq"], message["parts"])
 
-        A message that has grown comes again, with its old `seq` and the next `revision`, also
-        after later messages. Text that is not saved yet has `live` and the old revision. Lost
-        connections are opened again. The stream ends only if the context is purged.
+        A message that has grown comes again, with its old `seq` and the next `revision`, also after
+        later messages. Text that is not saved yet has `live` and the old revision. Lost connections
+        are opened again. The stream ends only if the context is purged.
 
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
@@ -994,10 +1005,10 @@ class Context:
             time.sleep(follower.pause_s(outcome))
 
     def info(self) -> ContextInfo:
-        """The configuration and state (`GET /contexts/{id}`).
+        """Return the context's configuration and state (`GET /contexts/{id}`).
 
         Raises:
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
         """
         return self._store._run(self._calls.info())
 
@@ -1018,7 +1029,7 @@ class Context:
         retention: str | EllipsisType | None = ...,
     ) -> ContextInfo:
         """Change the settings or the metadata (`PUT /contexts/{id}`). Without `metadata`, this also
-        creates a context that has not begun.
+        creates a context that does not exist yet.
 
             chat.update(budget=50_000, metadata={"agent": "Billing"})
 
@@ -1066,12 +1077,12 @@ class Context:
             through_seq: Replace all messages up to this seq.
             if_version: The version that the window must have.
             replace_system: Replace stored system messages too. For a new system prompt, use
-            `update(instructions=…)`. key: An idempotency key. Calls with the same key take effect
-            once.
+                `update(instructions=…)`.
+            key: An idempotency key. Calls with the same key take effect once.
 
         Raises:
             Conflict: The window does not have `if_version`.
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
             TypeError: There is neither a replacement nor `covers`.
         """
         return self._store._run(
@@ -1092,7 +1103,7 @@ class Context:
         id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
     ) -> "Context":
-        """A new context that begins with a copy of one branch of this context (`POST
+        """Create a new context with a copy of one branch of this context (`POST
         /contexts/{id}/fork`). To edit a question within this context, see `append`.
 
             copy = chat.fork(seq=4)
@@ -1104,7 +1115,7 @@ class Context:
                 `erase` the user. The server adds `forked_from` and `forked_at_seq`.
 
         Raises:
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
             Conflict: Another context has this id.
         """
         id = self._store._run(self._calls.fork(seq, id, metadata))
@@ -1122,8 +1133,8 @@ class Context:
         model: str | None = None,
         model_family: str | None = None,
     ) -> PolicyPreview:
-        """What other settings would have done to this conversation (`POST /policies/preview`).
-        Changes nothing.
+        """Show how other settings would have compacted this conversation, without changing it
+        (`POST /policies/preview`).
 
             preview = chat.preview_policy({"strategy": "last_n", "config": {"limit": 60}})
             print(preview.before["used_tokens"], preview.after["used_tokens"])
@@ -1131,7 +1142,7 @@ class Context:
         The arguments are those of `Store.context`.
 
         Raises:
-            NotFound: The context has not begun.
+            NotFound: The context does not exist.
         """
         settings = build_settings(
             model=model,
@@ -1153,7 +1164,7 @@ class Context:
             chat.patch_message_metadata(2, {"rating": "down"})
 
         Args:
-            message: Its seq, or its id.
+            message: The seq or id of the message.
             patch: A JSON merge patch: objects are merged, and None removes a field.
 
         Raises:
@@ -1196,7 +1207,8 @@ class Context:
         return self._store._run(self._calls.hide(message, True))
 
     def unhide(self, message: int | str) -> int:
-        """Undo `hide`. A message that is cleared stays so. Returns the new version."""
+        """Show a hidden message to the model again, unless `clear` also covers it. Returns the new
+        version."""
         return self._store._run(self._calls.hide(message, False))
 
     def clear(self, *, through: int | str | None = None) -> int:
@@ -1212,7 +1224,7 @@ class Context:
         return self._store._run(self._calls.clear(through))
 
     def unclear(self) -> int:
-        """Undo every `clear`. Messages that `hide` has hidden stay so. Returns the new version."""
+        """Undo every `clear`. Messages hidden with `hide` stay hidden. Returns the new version."""
         return self.clear(through=0)
 
     def erase_message(self, message: int | str) -> Erased:
@@ -1261,8 +1273,8 @@ class Turn:
 
     @property
     def answer(self) -> str | None:
-        """The text of the answer. None while the model has to say something, at first and after
-        tool calls."""
+        """The text of the final answer. None means that the model must be called, at the start and
+        after tool calls."""
         return self._calls.answer
 
     @property
@@ -1347,8 +1359,8 @@ class Turn:
         budget: int | None = None,
         cache_marks: bool = True,
     ) -> Window:
-        """As `append`, and return the next window. The arguments and further errors are those of
-        `Context.step`."""
+        """Append the model's output or tool results to this turn, and return the next window. See
+        `Context.step` for the arguments. It also raises the errors of `append`."""
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
         return self._store._run(self._calls.step(messages, read, window))
 

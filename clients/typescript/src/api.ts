@@ -50,12 +50,12 @@ export interface components {
             /** @enum {string} */
             skipped?: "archive_unavailable" | "no_match" | "no_room" | "not_needed" | "search_failed" | "search_off" | "timeout";
             /**
-             * @description As in a search, on a node with a model.
+             * @description Whether the search also used embeddings. Present only if the node has an embedding model.
              * @enum {string}
              */
             embeddings?: "complete" | "off" | "partial" | "unavailable";
             /**
-             * @description The ids of the other contexts from which the question got quotes.
+             * @description The ids of the other contexts from which messages were quoted.
              * @default []
              */
             other_contexts: string[];
@@ -65,15 +65,15 @@ export interface components {
              */
             partial: boolean;
             /**
-             * @description Whether the window has got the user's profile with this question. It gets all or nothing.
+             * @description Whether the user's profile was added to the window. It is added whole or not at all.
              * @enum {string}
              */
             profile?: "added" | "no_room";
         };
         /**
          * FormattedWindow
-         * @description The window as the provider's client takes it: its arguments, and the properties of the
-         *         window. A model can answer if `waits_for` is empty and `ends_with` is not `assistant`.
+         * @description The window as arguments for a provider's SDK, together with its properties. It is ready for
+         *         the model if `waits_for` is empty and `ends_with` is not `assistant`.
          */
         FormattedWindow: {
             /** @description Version of the window. */
@@ -90,9 +90,9 @@ export interface components {
             segments: components["schemas"]["Segment"][];
             prefix_hash: string;
             stable_through_seq: number;
-            /** @description `version` after the last rewrite; 0 if there was none. */
+            /** @description The version at which the window last changed other than by growing at its end, or 0 if it never has. */
             rewritten_version: number;
-            /** @description Where rewrites have changed the window: [first seq, last seq, version]. The model wrote these messages for another beginning. */
+            /** @description The ranges of messages whose preceding content has changed since the model wrote them, as [first seq, last seq, version]. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
             forced?: boolean;
@@ -107,9 +107,9 @@ export interface components {
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
-            /** @description Only in a patch: the name of the patched window. */
+            /** @description Only in a patch: identifies the resulting window. Send it as `base` with your next read. */
             base?: string;
-            /** @description Only in a patch: the members to take from the window that you have. With a number, that many first elements come before those in the patch. With `true`, the whole member is unchanged and not sent. */
+            /** @description Only in a patch: the fields to reuse from the window that you have. A number means that you keep that many leading elements and append those in the patch. `true` means that the field is unchanged and was not sent. */
             keep?: {
                 [key: string]: number | boolean;
             };
@@ -120,19 +120,19 @@ export interface components {
             waiting_calls: components["schemas"]["WaitingCall"][];
             /** @enum {string} */
             ends_with: "" | "assistant" | "system" | "user";
-            /** @description For all formats but `openai-responses` and `gemini`. */
+            /** @description The messages, in all formats except `openai-responses` and `gemini`. */
             messages?: Record<string, unknown>[];
-            /** @description For `anthropic` and `bedrock`. */
+            /** @description The system prompt, in the formats `anthropic` and `bedrock`. */
             system?: string | Record<string, unknown>[];
-            /** @description For `openai-responses`. */
+            /** @description The messages, in the format `openai-responses`. */
             input?: Record<string, unknown>[];
-            /** @description For `gemini`. */
+            /** @description The messages, in the format `gemini`. */
             contents?: Record<string, unknown>[];
-            /** @description For `gemini`. */
+            /** @description The system prompt, in the format `gemini`. */
             system_instruction?: Record<string, unknown> | null;
             /** @description For `bedrock`. */
             toolConfig?: Record<string, unknown>;
-            /** @description For `openai-responses`. */
+            /** @description The system prompt, in the format `openai-responses`. */
             instructions?: string;
             /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
             tools?: Record<string, unknown>[] | {
@@ -232,9 +232,9 @@ export interface components {
             segments: components["schemas"]["Segment"][];
             prefix_hash: string;
             stable_through_seq: number;
-            /** @description `version` after the last rewrite; 0 if there was none. */
+            /** @description The version at which the window last changed other than by growing at its end, or 0 if it never has. */
             rewritten_version: number;
-            /** @description Where rewrites have changed the window: [first seq, last seq, version]. The model wrote these messages for another beginning. */
+            /** @description The ranges of messages whose preceding content has changed since the model wrote them, as [first seq, last seq, version]. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
             forced?: boolean;
@@ -249,9 +249,9 @@ export interface components {
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
-            /** @description Only in a patch: the name of the patched window. */
+            /** @description Only in a patch: identifies the resulting window. Send it as `base` with your next read. */
             base?: string;
-            /** @description Only in a patch: the members to take from the window that you have. With a number, that many first elements come before those in the patch. With `true`, the whole member is unchanged and not sent. */
+            /** @description Only in a patch: the fields to reuse from the window that you have. A number means that you keep that many leading elements and append those in the patch. `true` means that the field is unchanged and was not sent. */
             keep?: {
                 [key: string]: number | boolean;
             };
@@ -278,7 +278,7 @@ export interface components {
             token_count: number;
             covers?: number[];
             usage?: components["schemas"]["MessageUsage"];
-            /** @description Long parts lack their middle. The history has it. */
+            /** @description Whether the middle of long parts was cut out. The history keeps the full text. */
             shortened?: boolean;
             /** @description Version of the window. */
             window_version?: number;
@@ -308,8 +308,8 @@ export interface components {
         };
         /**
          * MessageUsage
-         * @description What the provider counted for the response that had this message. `input_tokens` includes
-         *         the tokens of the cache, and `output_tokens` includes the reasoning.
+         * @description The provider's token counts for the call that produced this message. `input_tokens` includes
+         *         cached tokens, and `output_tokens` includes reasoning.
          */
         MessageUsage: {
             input_tokens: number;
@@ -459,7 +459,7 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             tombstoned_at: string | null;
-            /** @description By model, the sum of the `usage` of its messages on all branches. */
+            /** @description The total token usage of the messages on all branches, by model. */
             usage: {
                 [key: string]: components["schemas"]["UsageSum"];
             };
@@ -469,7 +469,7 @@ export interface components {
              */
             last_message_at: string | null;
             preview: string | null;
-            /** @description What applies where a call gives no setting. A budget or a tokenizer that follows the model is absent. */
+            /** @description The context's own settings, which apply unless a request overrides them. A budget or tokenizer that comes from the model is omitted. */
             own_settings: Record<string, unknown>;
             model?: string;
             model_family?: string;
@@ -494,9 +494,9 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             expires_at?: string;
-            /** @description The last message that is cleared. */
+            /** @description The seq up to which clearing the context has hidden messages from the model. */
             cleared_seq?: number;
-            /** @description The user's other contexts get none of its messages up to here, because a fact of the profile was forgotten or replaced. */
+            /** @description The user's other contexts cannot recall the messages up to this seq, because a fact in the profile was forgotten or replaced. */
             withheld_seq?: number;
         };
         /**
@@ -589,8 +589,8 @@ export interface components {
         };
         /**
          * ErasureResponse
-         * @description The receipt of one request. While it has a `next_cursor`, send the request again with
-         *         that. The last receipt is `complete`, unless one of them had `kept_profiles`.
+         * @description The receipt for one erasure request. If it has a `next_cursor`, repeat the request with that
+         *         cursor. The last receipt is `complete`, unless any receipt had `kept_profiles`.
          */
         ErasureResponse: {
             request_id: string;
@@ -633,14 +633,14 @@ export interface components {
         Profile: {
             context_id: string;
             entries: components["schemas"]["ProfileEntry"][];
-            /** @description The texts of all entries may have so many characters. */
+            /** @description The maximum total length of all entries, in characters. */
             chars_max: number;
         };
         /**
          * ProfileEntry
-         * @description A fact about a user. `sources` has each context in which this entry, or one that it has
-         *         replaced, was written, with the last message at that time. If such a context is purged, or loses
-         *         a message up to that one, the entry is erased.
+         * @description A fact about a user. `sources` lists the contexts in which this fact or an earlier version
+         *         was written, each with its newest message at that time. The fact is erased if one of these
+         *         contexts is purged, or a message up to that one is erased.
          */
         ProfileEntry: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -655,7 +655,8 @@ export interface components {
         };
         /**
          * Source
-         * @description A message of a context. An entry of a profile may come from any message up to it.
+         * @description Identifies a message in a context. A fact in a profile may come from this message or any
+         *         earlier one.
          */
         Source: {
             context_id: string;
@@ -676,8 +677,8 @@ export interface components {
         };
         /**
          * PolicyTrialResponse
-         * @description What settings do to a conversation: the size of its last window, and the messages that this
-         *         window does not have.
+         * @description The result of replaying a conversation under some settings: the size of its final window, and
+         *         the messages that are left out (`leaves`).
          */
         PolicyTrialResponse: {
             used_tokens: number;
@@ -687,14 +688,14 @@ export interface components {
                 number,
                 number
             ][];
-            /** @description Those of `leaves` that a summary or another replacement stands for. */
+            /** @description The messages that have left the window but are covered by a summary or another replacement. */
             summarized: [
                 number,
                 number
             ][];
-            /** @description How often the window changed before its end. */
+            /** @description How often the window changed other than by growing at its end. */
             rewrites: number;
-            /** @description The share of the tokens sent to the model that a prompt cache has from the call before. */
+            /** @description The share of all input tokens that a prompt cache could serve from the previous call. */
             stable_share: number;
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
         };
@@ -710,15 +711,14 @@ export interface components {
             prefix: string;
             requests_per_second: number | null;
             storage_bytes: number | null;
-            /** @description Open streams on each node, and running answers in each gateway. */
+            /** @description Maximum number of open streams on each node, and of running answers in each gateway. */
             streams_max: number | null;
             refused: components["schemas"]["KeyErrors"];
             usage?: components["schemas"]["KeyUsage"];
         };
         /**
          * KeyErrors
-         * @description The key's responses with status 429 on all nodes, since the start of the node that
-         *         responds.
+         * @description The number of 429 responses to an API key on all nodes, since the responding node started.
          */
         KeyErrors: {
             rate_limited: number;
@@ -726,7 +726,7 @@ export interface components {
         };
         /**
          * KeyUsage
-         * @description What the contexts with the key's prefix hold, whichever key wrote it. Deleted contexts count
+         * @description The amount of data under an API key's prefix, whichever key wrote it. Deleted contexts count
          *         until they are purged. `storage_bytes` is the size of one uncompressed copy.
          */
         KeyUsage: {
@@ -743,7 +743,7 @@ export interface components {
             results: components["schemas"]["SearchResult"][];
             complete: boolean;
             /**
-             * @description Whether meanings were compared too. `partial`: not those of all messages. `unavailable`: the model failed or was late.
+             * @description Whether the search also used embeddings. `partial`: only for some messages. `unavailable`: the embedding model failed or timed out.
              * @enum {string}
              */
             embeddings: "complete" | "off" | "partial" | "unavailable";
@@ -755,12 +755,12 @@ export interface components {
          */
         SearchResult: {
             context_id: string;
-            /** @description 0 if the context's title matches. The role is then `title`. */
+            /** @description The seq of the matching message. It is 0, with the role `title`, if the context's title matches. */
             seq: number;
-            /** @description Higher is better. Only for this one response. */
+            /** @description The relevance, where higher is better. Scores are comparable only within one response. */
             score: number;
             role: string | null;
-            /** @description Plain text; escape it for HTML. */
+            /** @description An excerpt around the match, as plain text. Escape it for HTML. */
             snippet: string | null;
             /** @description The matches in `snippet`, as [start, end) in Unicode code points. */
             highlights: [
@@ -793,7 +793,7 @@ export interface components {
         };
         /**
          * StopResponse
-         * @description The number of answers that were in progress.
+         * @description The number of answers that were stopped.
          */
         StopResponse: {
             stopped: number;
@@ -809,9 +809,9 @@ export interface components {
         };
         /**
          * UsageResponse
-         * @description `summaries` is the part of the `total` that policies have spent. `days` are named as
-         *         2026-05-03, the oldest first. `models` and `keys` have the 100 with the most input; the key
-         *         without a name is the store itself.
+         * @description A report of token usage. `summaries` is the part of `total` that policies spent on summaries.
+         *         `days` have names such as 2026-05-03, oldest first. `models` and `keys` list the 100 with the
+         *         most input tokens; the key without a name is the store itself.
          */
         UsageResponse: {
             total: components["schemas"]["UsageRow"];
@@ -822,8 +822,8 @@ export interface components {
         };
         /**
          * UsageRow
-         * @description The usage of `calls` calls of models. `left_out_tokens` is by how much their windows were
-         *         shorter than their histories.
+         * @description The total token usage of a group of model calls. `left_out_tokens` counts the tokens of
+         *         history that their windows left out.
          */
         UsageRow: {
             input_tokens: number;
@@ -837,7 +837,8 @@ export interface components {
         };
         /**
          * VersionResponse
-         * @description The version of the window after a change. `repaired` as for an append.
+         * @description The version of the window after a change. `repaired` means that half a surrogate pair in a
+         *         text was replaced by U+FFFD.
          */
         VersionResponse: {
             /** @description Version of the window. */
