@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS
+from context_node.cluster.replication.pending import STEP_DOWN_WAIT_ELECTIONS
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown
@@ -52,7 +52,7 @@ CLIENT_TIMEOUT_S = 6.0
 SILENCE_S = 60.0
 """Maximum time that a live process takes to respond (P4)."""
 
-OUTLIVES_TICKS = OUTLIVE_ELECTIONS * ELECTION_TICKS
+OUTLIVES_TICKS = STEP_DOWN_WAIT_ELECTIONS * ELECTION_TICKS
 """Maximum time between the step-down of a leader and the response to its pending writes (P4)."""
 
 RESPONSE_S = 45.0
