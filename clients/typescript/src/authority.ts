@@ -1,11 +1,10 @@
-/** Requests to nodes whose certificate is from a private authority. */
+/** HTTPS requests to nodes whose certificates are signed by a private CA. */
 
 /**
- * A `fetch` for the requests of this client, which trusts only the authorities in `ca` (PEM). That
- * of Node.js has no such option, and trusting them in the whole process would let them sign for
- * any host.
+ * Return a `fetch` that trusts only the CAs in `ca` (PEM). Node's own `fetch` has no such option,
+ * and trusting them in the whole process would let them sign for any host.
  *
- * @throws `TypeError` if `ca` is no PEM text, or the runtime lacks `node:https`.
+ * @throws `TypeError` if `ca` is not PEM text, or the runtime lacks `node:https`.
  */
 export function fetchTrusting(ca: string): typeof fetch {
   const load = (name: string) => (globalThis as any).process.getBuiltinModule?.(name);

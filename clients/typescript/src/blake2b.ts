@@ -27,7 +27,7 @@ const SIGMA = [
 const MIXED = ["048c", "159d", "26ae", "37bf", "05af", "16bc", "278d", "349e"].map(digits);
 const BLOCK_BYTES = 128;
 
-/** The digest of 8 bytes of a text, as a big-endian number. */
+/** Return the 8-byte digest of a string, as a big-endian number. */
 export function blake2b64(text: string): bigint {
   const bytes = new TextEncoder().encode(text);
   const padded = new Uint8Array(Math.ceil((bytes.length || 1) / BLOCK_BYTES) * BLOCK_BYTES);
@@ -55,7 +55,7 @@ export function blake2b64(text: string): bigint {
   return view.getBigUint64(0);
 }
 
-/** Rotated to the right. The array that takes it drops the bits above 64. */
+/** Rotate a word to the right. Storing the result in a `BigUint64Array` cuts it to 64 bits. */
 function rotated(word: bigint, bits: bigint): bigint {
   return (word >> bits) | (word << (64n - bits));
 }

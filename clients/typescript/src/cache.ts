@@ -5,21 +5,21 @@
  * strings, which makes them faster than a JSON parser.
  */
 
-/** What a runtime needs for a value besides its text. */
+/** Estimated memory overhead of one JSON value. */
 const VALUE_BYTES = 32;
 
 /** A window as a node sent it. It is immutable, so concurrent calls can patch it. */
 export interface Held {
   base: string;
   members: Record<string, any>;
-  /** The estimated memory of each element of a member. A member that is no list has one. */
+  /** For each field, the estimated bytes of each element. A non-array field has one entry. */
   sizes: Record<string, number[]>;
   bytes: number;
 }
 
 const NOTHING: Held = { base: "none", members: {}, sizes: {}, bytes: 0 };
 
-/** The newest window of each key, up to `bytesMax` in all. A key is a context's id and a query. */
+/** Caches the latest window for each context id and query, up to `bytesMax` in total. */
 export class WindowCache {
   bytes = 0;
   private readonly windows = new Map<string, Held>();
@@ -30,12 +30,12 @@ export class WindowCache {
     }
   }
 
-  /** The window that a request names as its base; undefined if the cache is off. */
+  /** Return the cached window for the node to patch; undefined if the cache is off. */
   get(key: string): Held | undefined {
     return this.bytesMax ? (this.windows.get(key) ?? NOTHING) : undefined;
   }
 
-  /** The whole window from `held` and the response to its base. The caller owns it. */
+  /** Apply a node's patch to the window `held`, cache the result, and return a copy. */
   complete(key: string, held: Held | undefined, patch: any): any {
     if (!held || !patch.base) return patch;
     const { base, keep, ...members } = patch;
@@ -62,7 +62,7 @@ export class WindowCache {
     if (held.bytes > this.bytesMax) return;
     this.bytes += held.bytes;
     while (this.bytes > this.bytesMax) {
-      // Not the oldest: among contexts that take turns, that one is needed next.
+      // Evict at random. When contexts are used in rotation, the oldest is the one needed next.
       this.drop([...this.windows.keys()][Math.floor(Math.random() * this.windows.size)]!);
     }
     this.windows.set(key, held);
@@ -78,9 +78,9 @@ export class WindowCache {
 function copy(value: any): any {
   if (value === null || typeof value !== "object") return value;
   if (Array.isArray(value)) return value.map(copy);
-  // After the spread, a member named `__proto__` is an ordinary one.
+  // A spread copies a field named `__proto__` as an ordinary field.
   const made = { ...value };
-  // `for … in` is much faster than `Object.keys`, but it also visits inherited members.
+  // `for … in` is much faster than `Object.keys`, but it also visits inherited fields.
   for (const name in value) {
     const each = value[name];
     if (each && typeof each === "object" && Object.hasOwn(value, name)) made[name] = copy(each);

@@ -1,17 +1,17 @@
 /**
- * Locks a turn in a cluster that has no leases yet: one of 0.2, or one that is not finalized.
+ * Locks a turn in a cluster without leases: it runs 0.2, or its upgrade is not finalized.
  *
  * A worker claims the turn with an idempotency key, which only one worker can use. If it leaves, it
- * uses a second key, and the next claim is free. This module goes with the support of 0.2.
+ * uses a second key, and the next claim is free. Remove this module when 0.2 support ends.
  */
 
 import { Conflict } from "./errors.js";
 import type { RequestOptions } from "./exchange.js";
 
-/** How long a worker waits for each earlier one, which may have died. */
+/** How long to wait for each earlier worker's claim before assuming that the worker has died. */
 const TIMEOUT_MS = 120_000;
 
-/** One worker's claim, for a lease with the id `TURN:WORKER`. */
+/** One worker's lock on answering a question. It stands in for the lease `TURN:WORKER`. */
 export class Claim {
   private readonly beganAt = performance.now();
   private key = "";
@@ -23,7 +23,7 @@ export class Claim {
     private readonly leaseId: string,
   ) {}
 
-  /** Returns false if another worker has the turn. */
+  /** Try to lock the turn. Returns false if another worker holds it. */
   async acquire(): Promise<boolean> {
     const first = `lease-${this.leaseId.split(":")[0]}`;
     for (let attempt = 0, waitedMs = performance.now() - this.beganAt; waitedMs >= 0; attempt++) {
@@ -48,7 +48,7 @@ export class Claim {
     return this.isFree("PATCH", "/metadata", { body, key });
   }
 
-  /** Send a request. Returns false if another one has used its key. */
+  /** Send a request. Returns false if a different request has used its idempotency key. */
   private async isFree(method: string, path: string, options: RequestOptions): Promise<boolean> {
     try {
       await this.context.send(method, path, options);

@@ -1,4 +1,4 @@
-/** The calls on one conversation. */
+/** `Context`, which reads and writes one conversation, and the options of its methods. */
 
 import type {
   AppendResponse,
@@ -34,9 +34,9 @@ import {
 const PAGE = 500;
 
 export interface AppendOptions {
-  /** The window that the model answered. Claude's thinking is only valid together with it. */
+  /** The window that the model was given. Claude's thinking is valid only for that window. */
   window?: { version: number };
-  /** The format of the messages. By default their shape tells it. */
+  /** The format of the messages. By default it is detected from their shape. */
   format?: Format;
   /** The version that the window must have. Throws `Conflict` if it has another one. */
   ifVersion?: number;
@@ -44,17 +44,19 @@ export interface AppendOptions {
   ifSeq?: number;
   /** An idempotency key. Calls with the same key take effect once. */
   key?: string;
-  /** The size of the message in tokens, if you know it better. */
+  /** The size of the message in tokens, to use instead of the server's count. */
   tokenCount?: number;
-  /** The seq or id of the message that they follow, 0 for none. Their branch becomes active. */
+  /** The seq or id of the message to append after, or 0 for none. That branch becomes active. */
   parent?: number | string;
-  /** The seq or id of a message, such as an edited question. They become an alternative to it. */
+  /** The seq or id of a message to replace on a new branch, as when a question is edited. */
   replaces?: number | string;
-  /** Whether a question gets the earlier messages that match it. By default the policy decides. */
+  /**
+   * Whether to bring back earlier messages that match the question. By default the policy decides.
+   */
   recall?: boolean;
   /**
-   * Whether a missing context is created. By default it is, but not by the answer to a window: a
-   * chat that is erased while the model writes stays erased.
+   * Whether to create a missing context. By default true, except for a model's answer to a window:
+   * a chat that is erased while the model writes must stay erased.
    */
   create?: boolean;
 }
@@ -72,19 +74,19 @@ const APPEND_OPTIONS = [
   "create",
 ] as const;
 
-/** A branch, by one seq or message id. */
+/** Selects a branch. Give one of `head`, `before` and `through`, as a seq or a message id. */
 export interface BranchOptions {
-  /** It ends at this message. */
+  /** The branch ends at this message. */
   head?: number | string;
-  /** It ends at the parent of this message. */
+  /** The branch ends at the parent of this message. */
   before?: number | string;
-  /** It ends at the newest message under this one, such as one of a page's `siblings`. */
+  /** The branch ends at this message's newest descendant. Use it with a page's `siblings`. */
   through?: number | string;
   /** The last seq that the context must have. Throws `Conflict` if it has another one. */
   ifSeq?: number;
 }
 
-/** Those of `append`, and those that say which window follows. */
+/** The options of `append`, plus the options for the window that `step` returns. */
 export type StepOptions = AppendOptions & Omit<WindowOptions, "ifVersion" | "atVersion">;
 
 /** The options that `step` shares with `window`. */
@@ -111,9 +113,9 @@ export interface CompactOptions {
 }
 
 export interface PageOptions<F extends Format = "parts"> {
-  /** The newest messages before this one. */
+  /** Read the messages just before this seq. */
   beforeSeq?: number;
-  /** The oldest messages after this one; 0 is the beginning. */
+  /** Read the messages just after this seq; 0 starts at the beginning. */
   afterSeq?: number;
   /** Maximum number of messages, 1 to 1,000; by default 50. */
   limit?: number;
@@ -127,8 +129,9 @@ export interface PageOptions<F extends Format = "parts"> {
   /** `reference` gives the paths of files instead of their contents; `append` accepts them. */
   media?: "inline" | "reference";
   /**
-   * With `afterSeq` or `beforeSeq`, the visible messages of this context instead. It has none
-   * unless it is in the scope of the recall, so a model may choose it.
+   * The id of another context whose visible messages to read; needs `afterSeq` or `beforeSeq`. The
+   * page is empty unless that context is in the policy's recall `scope`, so a model may safely
+   * choose it.
    */
   otherContext?: string;
 }
@@ -145,7 +148,7 @@ export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"
   metadata: Record<number, Record<string, unknown>>;
   /** By seq, when each message was written, in ISO 8601. */
   times: Record<number, string>;
-  /** The seqs of the erased messages. In the format of an SDK, `messages` has nothing of them. */
+  /** The seqs of the erased messages. In an SDK's format, `messages` leaves them out. */
   erased: number[];
   /** The seqs of the messages that are hidden from the model, or cleared. */
   hidden: number[];
@@ -166,7 +169,7 @@ export class Context {
   readonly path: string;
   private settings: Record<string, unknown>;
   private hash: string | undefined;
-  /** Whether a model may be working on a window of this object. */
+  /** Whether this object has returned a window, so that an append may be a model's answer. */
   private hasRead = false;
   private withinMs: number | undefined;
 
@@ -177,8 +180,8 @@ export class Context {
     readonly id: string,
     settings: Settings,
   ) {
-    // In a URL, dots mean another path, also when they are escaped. Undefined would be one context
-    // for everybody.
+    // In a URL, "." and ".." change the path even when escaped. An undefined id would put all users
+    // into one context.
     if (typeof id !== "string" || ["", ".", ".."].includes(id)) {
       throw new TypeError(`The id of a context is a text such as "chat-42", not ${String(id)}.`);
     }
@@ -191,13 +194,13 @@ export class Context {
    *
    *     await chat.append({ id: "m-7", role: "user", content: "And the bill?" });
    *
-   * @param messages - As an SDK has them: one of its objects, a list, or a whole response. A
+   * @param messages - In the shape of any SDK: one message, a list, or a whole response. A
    *   message with an `id` is never appended twice.
    * @returns The `seq` of the last message, and the new `version`.
    * @throws `Conflict` if a condition fails, or an id or the key was used for other content.
    * @throws `NotFound` if the messages are an answer, and their context was purged.
    * @throws `TooLarge` if a message or the batch exceeds a limit of the server.
-   * @throws `TypeError` for something that is no message, and for an unknown option.
+   * @throws `TypeError` for something that is not a message, and for an unknown option.
    */
   async append(messages: object, options: AppendOptions = {}): Promise<AppendResponse> {
     refuseMessageAsOptions(options);
@@ -210,7 +213,7 @@ export class Context {
    *
    *     window = await chat.step("openai", [answer, ...results], { window });
    *
-   * @param format - That of the window. `options.format` is that of the messages.
+   * @param format - The format of the window. `options.format` is the format of the messages.
    * @returns The window, with the result of the append in `appended`.
    * @throws `WindowNotRead` if the messages are appended but there is no window, and the errors of
    *   `append`.
@@ -225,7 +228,7 @@ export class Context {
     return this.postStep(format, messages, options);
   }
 
-  /** @internal As `step`, with the options of `post`. */
+  /** @internal Append and return the window, without checking the names of the options. */
   async postStep<F extends Format>(
     format: F,
     messages: object,
@@ -244,7 +247,7 @@ export class Context {
     return { ...window, appended };
   }
 
-  /** @internal Append. `asked` has the options of a window that the response shall have. */
+  /** @internal Append messages. `asked` requests a window with these options in the response. */
   async post(
     messages: object,
     options: AppendOptions & Pick<RequestOptions, "headers">,
@@ -286,7 +289,7 @@ export class Context {
    *     await openai.chat.completions.create({ model, ...window.request });
    *
    * @param format - The SDK, see `docs/using/formats.md`. `parts` gives the messages as stored.
-   * @throws `NotFound` if the context has not begun.
+   * @throws `NotFound` if the context does not exist.
    * @throws `Conflict` if the window does not have `ifVersion`.
    */
   async window<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
@@ -306,7 +309,7 @@ export class Context {
     return this.warned(toWindow(format, this.shared.windows.complete(key, held, patch)));
   }
 
-  /** @internal This context with the settings of a call. A `model` of this object stays. */
+  /** @internal Return a copy with a model call's settings. This object's `model` wins, if set. */
   forCall(call: Settings): Context {
     const context = new Context(this.shared, this.id, call);
     const { model = call.model } = this.settings;
@@ -314,14 +317,14 @@ export class Context {
     return context;
   }
 
-  /** @internal This context, with a limit on the time of each request and its retries. */
+  /** @internal Return a copy whose requests time out after `ms`, including retries. */
   within(ms: number): Context {
     const context = this.forCall({});
     context.withinMs = ms;
     return context;
   }
 
-  /** The fields of the API that say which window is wanted, and what the cache has of it. */
+  /** Return the API fields that request a window, its cache key, and the cached copy. */
   private prepareRead(format: Format, options: WindowOptions) {
     if (typeof format !== "string") {
       throw new TypeError(
@@ -336,7 +339,7 @@ export class Context {
       segments: options.segments,
       cache_marks: options.cacheMarks,
     };
-    // Windows of different budgets share one place.
+    // Windows of different budgets share one cache entry.
     const key = this.id + buildQuery({ ...fields, budget_tokens: options.budget && 1 });
     const held = options.atVersion === undefined ? this.shared.windows.get(key) : undefined;
     return { fields, key, held };
@@ -372,22 +375,22 @@ export class Context {
   }
 
   /**
-   * Correct the token counts by those of the provider (`POST /contexts/{id}/usage`). That helps
-   * where the model's tokenizer is not public.
+   * Report the provider's token usage to correct the store's counts (`POST /contexts/{id}/usage`).
+   * This helps when the model's tokenizer is not public.
    *
    *     await chat.reportUsage(answer.usage, window);
    *
    * @param usage - The usage in the model's answer, as its SDK has it.
    * @param window - The window that the model answered.
-   * @throws `NotFound` if the context has not begun.
+   * @throws `NotFound` if the context does not exist.
    */
   async reportUsage(usage: object, window?: { used_tokens: number }): Promise<void> {
     await this.write("POST", "/usage", { usage, used_tokens: window?.used_tokens });
   }
 
   /**
-   * Begin a turn of a chat, or return to it. If another worker is answering, this waits for its
-   * answer. `Turn` shows the call.
+   * Begin or resume a turn: one question and its answer. If another worker is answering, this waits
+   * for its answer. See `Turn` for an example.
    *
    * @param question - One message with an `id`. The id stays the same when the question is sent
    *   again, for instance by a browser that got no response.
@@ -407,15 +410,15 @@ export class Context {
    * Stop the answers that any worker is writing, as for a stop button (`POST /contexts/{id}/stop`).
    * Their text so far stays.
    *
-   * @returns Their number.
-   * @throws `NotFound` if the context has not begun.
+   * @returns The number of answers stopped.
+   * @throws `NotFound` if the context does not exist.
    */
   async stop(): Promise<number> {
     return read<StopResponse>(await this.send("POST", "/stop")).stopped;
   }
 
   /**
-   * The messages of the active branch, read page by page. A context that has not begun has none.
+   * Iterate over the messages of the active branch, page by page. A missing context has none.
    *
    *     for await (const message of chat.history({ format: "openai" })) console.log(message);
    *
@@ -437,8 +440,8 @@ export class Context {
   }
 
   /**
-   * The newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A context that has
-   * not begun has none.
+   * Read the newest messages, or those before or after a seq (`GET /contexts/{id}/messages`). A
+   * missing context gives an empty page.
    *
    *     const page = await chat.page({ limit: 20 });
    *     const older = page.previous && (await chat.page({ beforeSeq: page.previous, limit: 20 }));
@@ -476,8 +479,8 @@ export class Context {
   }
 
   /**
-   * The messages of the history that match a text, the best first (`GET /contexts/{id}/search`). A
-   * context that has not begun has none.
+   * Search the history, best matches first (`GET /contexts/{id}/search`). A missing context gives
+   * no results.
    *
    *     for (const { seq, snippet } of await chat.search("order number")) console.log(seq, snippet);
    *
@@ -501,7 +504,7 @@ export class Context {
   }
 
   /**
-   * The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
+   * Stream the messages after a seq, and then each new message (`GET /contexts/{id}/stream`).
    *
    *     for await (const message of chat.follow({ afterSeq: page.head_seq })) console.log(message);
    *
@@ -528,9 +531,9 @@ export class Context {
   }
 
   /**
-   * The configuration and state (`GET /contexts/{id}`).
+   * Return the context's configuration and state (`GET /contexts/{id}`).
    *
-   * @throws `NotFound` if the context has not begun.
+   * @throws `NotFound` if the context does not exist.
    */
   async info(): Promise<ContextResponse> {
     return this.shared.withoutPrefix(read(await this.send("GET", "")));
@@ -538,7 +541,7 @@ export class Context {
 
   /**
    * Change the settings or the metadata (`PUT /contexts/{id}`). Without `metadata`, this also
-   * creates a context that has not begun.
+   * creates a missing context.
    *
    *     await chat.update({ budget: 50_000, metadata: { agent: "Billing" } });
    *
@@ -584,7 +587,7 @@ export class Context {
    * @param replacement - Messages as in `append`, such as a summary. With `[]`, the messages that
    *   `covers` names are hidden, as by `hide`.
    * @throws `Conflict` if the window does not have `ifVersion`.
-   * @throws `NotFound` if the context has not begun.
+   * @throws `NotFound` if the context does not exist.
    */
   async compact(replacement: object, options: CompactOptions = {}): Promise<VersionResponse> {
     return read(
@@ -601,7 +604,7 @@ export class Context {
    * @param options - `seq` is the last message of the fork, by default the head. `id` is its id,
    *   by default a generated one. `metadata` replaces that of this context in the fork. Keep the
    *   field by which you `erase` the user. The server adds `forked_from` and `forked_at_seq`.
-   * @throws `NotFound` if the context has not begun, and `Conflict` if another one has this `id`.
+   * @throws `NotFound` if the context does not exist, and `Conflict` if another one has this `id`.
    */
   async fork(
     options: { seq?: number; id?: string; metadata?: Record<string, unknown> } = {},
@@ -619,12 +622,12 @@ export class Context {
   }
 
   /**
-   * What other settings would have done to this conversation (`POST /policies/preview`). Changes
-   * nothing.
+   * Preview how other settings would have compacted this conversation, without changing it
+   * (`POST /policies/preview`).
    *
    *     const { before, after } = await chat.previewPolicy({ policy: { strategy: "manual" } });
    *
-   * @throws `NotFound` if the context has not begun.
+   * @throws `NotFound` if the context does not exist.
    */
   async previewPolicy(
     settings: Omit<Settings, "metadata" | "instructions" | "tools" | "tokenizer">,
@@ -702,7 +705,7 @@ export class Context {
     return this.sendHidden("PUT", message);
   }
 
-  /** Undo `hide`. A message that is cleared stays so. */
+  /** Undo `hide`. A message that `clear` has hidden stays hidden. */
   unhide(message: number | string): Promise<VersionResponse> {
     return this.sendHidden("DELETE", message);
   }
@@ -712,7 +715,7 @@ export class Context {
     return read(await this.send(method, `/messages/${seq}/hidden`));
   }
 
-  /** @internal A message of any branch, with the paths of its files. Throws `NotFound`. */
+  /** @internal Read a message of any branch, with files as paths. Throws `NotFound`. */
   async messageById(id: string): Promise<Message> {
     return read(await this.send("GET", messagePath(id), { query: { media: "reference" } }));
   }
@@ -730,7 +733,7 @@ export class Context {
     return read(await this.write("PUT", "/cleared", options));
   }
 
-  /** Undo every `clear`. Messages that `hide` has hidden stay so. */
+  /** Undo every `clear`. Messages hidden with `hide` stay hidden. */
   unclear(): Promise<VersionResponse> {
     return this.clear({ through: 0 });
   }
@@ -816,8 +819,8 @@ export class Context {
   }
 
   /**
-   * Send a request with the settings. Large ones follow only if the node asks for them. No settings
-   * stand for the context's own, which matters only if a window `isNeeded`.
+   * POST with this object's settings. Large settings are sent as a hash, and in full only if the
+   * node asks. Empty settings select the context's own, and are sent only if a window `isNeeded`.
    */
   private async postWithSettings(path: string, options: RequestOptions, isNeeded: boolean) {
     const { metadata, ...others } = this.settings;
@@ -840,13 +843,15 @@ export function buildQuery(fields: Record<string, string | number | boolean | un
   return given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
 }
 
-/** Python's client takes several messages as several arguments, so people try that here too. */
+/** Throw if a second message was passed in place of the options, as Python's client allows. */
 function refuseMessageAsOptions(options: object): void {
   if (Object.hasOwn(options, "role"))
     throw new TypeError("Several messages are a list: [one, two].");
 }
 
-/** Messages in the format `parts` have their seqs and metadata. */
+/**
+ * Build a page from a response. In the format `parts`, seqs and metadata come from the messages.
+ */
 function toPage<F extends Format>(body: any): Page<F> {
   if (body.seqs) return { erased: [], hidden: [], times: {}, ...body };
   const page = { ...body, seqs: [], metadata: {}, times: {}, erased: [], hidden: [] };

@@ -1,20 +1,20 @@
-/** Deltas: a stream sends a message that grows as the text that is new. */
+/** Deltas, with which a live stream sends only the new text of a growing message. */
 
-/** `text` for the end of the string at `path`, or a new `value` there. */
+/** One change to a message: append `text` to the string at `path`, or set `value` there. */
 export interface Change {
   path: (string | number)[];
   text?: string;
   value?: unknown;
 }
 
-/** How the last message of a stream has grown. */
+/** The changes to the message that the stream sent last. */
 export interface Delta {
   seq: number;
   revision: number;
   changes: Change[];
 }
 
-/** A copy of JSON with one change. */
+/** Return a copy of a JSON value with one change applied. */
 export function changed(json: any, { path: [name, ...path], text, value }: Change): any {
   if (name === undefined) return text === undefined ? value : json + text;
   const inner = changed(json[name], { path, text, value });

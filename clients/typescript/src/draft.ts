@@ -11,16 +11,16 @@ import { Conflict, Stopped, Unavailable } from "./errors.js";
 import { type Lease, RETRY_MS, type Sender } from "./lease.js";
 
 const SAVE_MS = 2_000;
-/** A save costs as much as the whole draft is long, so a long draft is saved less often. */
+/** Each save sends the whole draft, so the interval between saves grows with its size. */
 const SAVE_MS_PER_TOKEN = 0.2;
-/** The share of that time which passes between two saves of new parts, such as tool calls. */
+/** The fraction of the usual save interval that applies to new parts, such as tool calls. */
 const URGENT_SHARE = 0.05;
 const PIECE_MS = 80;
 const PIECE_CHARS_MAX = 8192;
 /** Time without new text after which the request for live text is ended. */
 const UPLOAD_IDLE_MS = 5_000;
 
-/** One state of an answer. It is never changed in place. */
+/** An immutable snapshot of an answer that is being streamed. */
 export interface Form {
   id: string;
   role: string;
@@ -28,7 +28,7 @@ export interface Form {
   metadata?: unknown;
 }
 
-/** What a draft needs of its context. */
+/** The part of `Context` that a draft uses. */
 export interface DraftContext extends Sender {
   readonly path: string;
   messageById(id: string): Promise<Message>;
@@ -36,20 +36,20 @@ export interface DraftContext extends Sender {
 
 type Timer = ReturnType<typeof setTimeout> | undefined;
 
-/** A form as the open message that its writer saves. */
+/** Return the message to save for a partial answer: open, and marked with its writer's lease. */
 export function unfinished(form: Form, lease: Lease): object {
   const metadata = { ...(form.metadata as object), unfinished: true, lease: lease.id };
   return { ...form, parts: form.parts.map(withoutHalf), metadata, open: true };
 }
 
-/** The stored copy of one answer in progress. `append` saves a message. */
+/** Saves a streaming answer in the background, by calling `append` with its latest snapshot. */
 export class Draft {
   seq = 0;
-  /** The size of the saved form. */
+  /** The size of the last saved snapshot. */
   tokens = 0;
-  /** Set once the stored message is sealed. */
+  /** How the answer ended. It is set once the stored message can no longer grow. */
   ending: Ending | undefined;
-  /** Why it can no longer be saved, such as an erasure or a limit. */
+  /** The error that prevents further saves, such as an erasure or an exceeded limit. */
   error: Error | undefined;
   /** Called when the answer is stopped, or `ending` or `error` is set. */
   onEnd = () => {};
@@ -58,7 +58,7 @@ export class Draft {
   private savedAt = -Infinity;
   private saveAt = Infinity;
   private shownAt = -Infinity;
-  /** The requests so far. They follow each other, so that no form overtakes a later one. */
+  /** The queue of requests. They run in order, so an old snapshot never overwrites a newer one. */
   private work = Promise.resolve();
   private isClosed = false;
   private upload: ReadableStreamDefaultController<Uint8Array> | undefined;
@@ -81,7 +81,7 @@ export class Draft {
     };
   }
 
-  /** Take the next form. It waits for nothing. */
+  /** Record the latest snapshot of the answer and schedule its save, without waiting. */
   update(form: Form): void {
     this.form = form;
     if (this.isClosed || form === this.saved) return;
@@ -96,7 +96,7 @@ export class Draft {
       this.pieceTimer ??= timerAt(this.shownAt + PIECE_MS, () => this.show());
   }
 
-  /** Save the newest form now. Returns whether the store has it. */
+  /** Save the latest snapshot now. Returns whether it is stored. */
   async flush(): Promise<boolean> {
     let isSaved = false;
     await this.run(async () => {
@@ -112,14 +112,14 @@ export class Draft {
     return isSaved;
   }
 
-  /** Note that the store has this form. */
+  /** Record that this snapshot was saved. */
   noteSaved(form: Form, { seq, token_estimate }: AppendResponse): void {
     [this.saved, this.savedAt, this.tokens] = [form, performance.now(), token_estimate];
     this.seq = this.lease.draftSeq = seq;
     this.lease.listen(!this.isClosed);
   }
 
-  /** End the work in the background. It resolves when no save is under way. */
+  /** Stop saving in the background. Resolves when no save is in flight. */
   close(): Promise<void> {
     this.isClosed = true;
     clearTimeout(this.saveTimer);
@@ -158,7 +158,10 @@ export class Draft {
     }));
   }
 
-  /** Tool calls and results are saved at once. Followers also need each part before its text. */
+  /**
+   * Whether to save early: a tool call has changed state, or there is a new part, which followers
+   * need before they can get its live text.
+   */
   private isUrgent(): boolean {
     return this.form.parts.some((part, index) => {
       const old = this.saved?.parts[index];
@@ -167,7 +170,7 @@ export class Draft {
     });
   }
 
-  /** Send the unsaved text of the last part that has some. */
+  /** Send the newest unsaved text to the node, which passes it on to live followers. */
   private show(): void {
     this.pieceTimer = undefined;
     const saved = this.saved?.parts ?? [];
@@ -221,7 +224,7 @@ function timerAt(at: number, callback: () => void): Timer {
   return setTimeout(callback, Math.max(0, at - performance.now()));
 }
 
-/** The first half of a surrogate pair waits for its second half. */
+/** Drop half a surrogate pair from the end of a part's text, until the other half arrives. */
 function withoutHalf(part: any): any {
   const isCut = typeof part.text === "string" && /[\ud800-\udbff]/.test(part.text.slice(-1));
   return isCut ? { ...part, text: part.text.slice(0, -1) } : part;

@@ -3,7 +3,7 @@
 /** The field `ending` in the metadata of a stored answer. */
 export type Ending = "completed" | "stopped" | "length" | "failed" | "abandoned";
 
-/** The ending that a provider's finish reason stands for. */
+/** Map a provider's finish reason to an `Ending`. */
 export function endingFor(reason: unknown): Ending {
   if (/^(length|max_(output_)?tokens|model_context_window_exceeded)$/i.test(`${reason}`)) {
     return "length";

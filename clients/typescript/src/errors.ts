@@ -49,7 +49,7 @@ export class Conflict extends ContextStoreError {
     return this.details.version;
   }
 
-  /** The stored message, if its id was used again with other content. */
+  /** The seq of the stored message whose id was reused with different content. */
   get seq(): number | undefined {
     return this.details.seq;
   }
@@ -131,7 +131,7 @@ const BY_CODE: Record<string, typeof ContextStoreError> = {
   storage_limit_exceeded: StorageLimitExceeded,
 };
 
-/** Messages that name a call of this client, where the server names a request. */
+/** Replacements for server error messages, in terms of this client instead of the HTTP API. */
 const ADVICE: Record<string, string> = {
   unauthenticated:
     "The API key is missing or unknown. Give the store an apiKey, or set CONTEXTSTORE_API_KEY.",
@@ -141,7 +141,7 @@ const ADVICE: Record<string, string> = {
   context_tombstoned: "The context was deleted and takes no writes. restore() brings it back.",
 };
 
-/** The error in a response. A proxy's error page has no code and no details. */
+/** Convert an error response to an error object. A proxy's error page has no code or details. */
 export function parseError(status: number, body: string, requestId: string): ContextStoreError {
   let problem: Problem = {
     error: "",
@@ -152,7 +152,7 @@ export function parseError(status: number, body: string, requestId: string): Con
     const found = JSON.parse(body);
     if (typeof found.error === "string" && typeof found.message === "string") problem = found;
   } catch {
-    // It is no JSON.
+    // The body is not JSON, so the default message applies.
   }
   const code = problem.error;
   if (problem.details?.lease === "stopped")

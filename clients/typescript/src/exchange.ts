@@ -12,7 +12,7 @@ import { type Node, ShardMap } from "./shard-map.js";
 const PAUSE_FIRST_MS = 50;
 const PAUSE_MAX_MS = 2_000;
 const RETRY_AFTER_MAX_MS = 60_000;
-/** Time for which a node that failed gets only requests that no other node serves. */
+/** How long a failed node is avoided, as long as another node is available. */
 const UNREACHABLE_MS = 60_000;
 const PROBE_TIMEOUT_MS = 2_000;
 const CONNECT_TIMEOUT_MS = 250;
@@ -27,7 +27,7 @@ export interface Request {
   headers?: Record<string, string>;
   /** Whether a successful response has `bytes` in place of `text`. */
   isBinary?: boolean;
-  /** The time for the request with all its retries, if it is shorter than the client's. */
+  /** A time limit for the request including retries. It can only shorten the client's limits. */
   withinMs?: number;
 }
 
@@ -47,7 +47,7 @@ export interface Received {
   bytes?: ArrayBuffer;
 }
 
-/** The JSON of a response. */
+/** Parse the JSON body of a response. Throws `ServerError` if it is not JSON. */
 export function read<T>({ text }: Received): T {
   try {
     return JSON.parse(text);
@@ -58,10 +58,10 @@ export function read<T>({ text }: Received): T {
   }
 }
 
-/** What an `Exchange` needs of its runtime. Tests give others. */
+/** The network, clock and randomness that an `Exchange` uses. Tests replace them. */
 export interface Runtime {
   fetch: typeof fetch;
-  /** Milliseconds of a clock that never jumps. */
+  /** Returns monotonic time in milliseconds. */
   now(): number;
   sleep(ms: number, signal?: AbortSignal): Promise<void>;
   /** Returns random numbers in [0, 1). */
@@ -78,7 +78,7 @@ const DEFAULT_RUNTIME: Runtime = {
 
 /** Sends requests to the nodes until one of them responds. */
 export class Exchange {
-  /** The given URL that is asked next. */
+  /** The index in `urls` of the node to try next. */
   current = 0;
   readonly runtime: Runtime;
   private readonly busyUntil: number[] = [];
@@ -115,7 +115,7 @@ export class Exchange {
     }
   }
 
-  /** The response to a request. Throws a `ContextStoreError`. */
+  /** Send a request with retries, and return the response. Throws a `ContextStoreError`. */
   async send(request: Request): Promise<Received> {
     const { method, path, body, key, isBinary, withinMs = Infinity } = request;
     const headers = { ...this.headers, ...request.headers };
@@ -144,7 +144,8 @@ export class Exchange {
         node &&
         (!this.map.confirm(node, received?.headers) || this.needsDetour(error, !!leader))
       ) {
-        // The app has not asked for this node, so its failure costs no pause and no budget.
+        // The client discovered this node by itself, so try another at once, without using up
+        // retries.
         triesLeader = false;
         continue;
       }
@@ -204,13 +205,13 @@ export class Exchange {
     }
   }
 
-  /** A node of the map, while the given URL does not respond. */
+  /** Return a discovered node to use if the current configured URL is unreachable. */
   private spare(): Node | undefined {
     const isUnreachable = this.unreachableUntil[this.current]! > this.runtime.now();
     return isUnreachable ? this.map.anyNode() : undefined;
   }
 
-  /** Whether the given URL may succeed where a node of the map has responded with this error. */
+  /** Whether to retry through the configured URL after a discovered node returned this error. */
   private needsDetour(error: ContextStoreError | undefined, isLeader: boolean): boolean {
     if (error?.status === 401) {
       this.map.suspend(); // A proxy at the given URL may add the key.
@@ -231,7 +232,7 @@ export class Exchange {
     return read(received);
   }
 
-  /** Ask the next node after a failure of this one, which wants no request for `busyMs`. */
+  /** Move on to the next URL after `node` has failed. `busyMs` is its `Retry-After` time. */
   leave(node: number, busyMs: number): void {
     this.busyUntil[node] = this.runtime.now() + busyMs;
     this.unreachableUntil[node] = busyMs ? 0 : this.runtime.now() + UNREACHABLE_MS;
@@ -265,8 +266,8 @@ export class RetryBudget {
   }
 
   /**
-   * The time until the next attempt, after a failure of this given node, or else of one of the map.
-   * Throws the error if that would be too late.
+   * Record a failure and return the milliseconds to wait, or throw `error` if time has run out.
+   * `node` is the index of the configured URL that failed, or undefined for a discovered node.
    */
   after(node: number | undefined, error: Unavailable, busyMs = 0): number {
     const { exchange } = this;
@@ -288,8 +289,8 @@ export class RetryBudget {
 }
 
 /**
- * Throws unless the host of a URL soon takes a connection. In Node.js an aborted `fetch` goes on
- * connecting for 10 s, and the process cannot exit meanwhile.
+ * Throw unless the URL's host accepts a TCP connection quickly. In Node.js an aborted `fetch` keeps
+ * connecting for 10 s, which prevents the process from exiting.
  */
 async function checkConnects(url: string): Promise<void> {
   const net = (globalThis as any).process?.getBuiltinModule?.("net");
@@ -299,7 +300,7 @@ async function checkConnects(url: string): Promise<void> {
   const socket = net.connect({ host, port: +port || (protocol === "https:" ? 443 : 80) });
   await new Promise((resolve, reject) => {
     socket.on("connect", resolve).on("error", reject);
-    // A busy app first learns of a connection that was made in time.
+    // The extra delay lets a busy event loop first report a connection that was made in time.
     socket.setTimeout(CONNECT_TIMEOUT_MS, () => setTimeout(reject, 10));
   }).finally(() => socket.destroy());
 }
@@ -309,7 +310,7 @@ function contextInPath(path: string): string {
   return decodeURIComponent(/^\/v1\/contexts\/([^/?]+)/.exec(path)?.[1] ?? "");
 }
 
-/** The error in a response. */
+/** Convert an error response to a `ContextStoreError`. */
 export function responseError(response: Response, text: string): ContextStoreError {
   return parseError(response.status, text, response.headers.get("X-Request-Id") ?? "");
 }
@@ -329,7 +330,7 @@ export function retryAfterMs(response: Response): number {
   return seconds > 0 ? Math.min(RETRY_AFTER_MAX_MS, seconds * 1000) : 0;
 }
 
-/** Wait, or return at once when the signal comes. */
+/** Wait for `ms`, or until the signal is aborted. */
 function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     const end = () => {
@@ -343,7 +344,7 @@ function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
-/** A key for a write. */
+/** Return a random idempotency key. */
 export function newKey(): string {
   // `randomUUID` is missing in pages without TLS.
   return toHex(crypto.getRandomValues(new Uint8Array(16)));

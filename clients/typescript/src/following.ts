@@ -9,14 +9,14 @@ import type { Format, Formatted } from "./window.js";
 
 /** Time without a byte after which a stream is opened again. Nodes send a heartbeat after 15 s. */
 const SILENCE_MS = 40_000;
-/** Number of grown messages whose revisions a stream remembers. A node repeats at most 100. */
+/** Maximum number of growing messages whose revisions are tracked. A node resends at most 100. */
 const REVISIONS_MAX = 256;
 
 /** The messages that are hidden from the model. */
 export interface Hiding {
-  /** The first and the last seq of each range, cleared ones included. */
+  /** The first and last seq of each hidden range, including messages hidden by `clear`. */
   hidden: [number, number][];
-  /** The last message that is cleared; 0 if there is none. */
+  /** The seq of the last message hidden by `clear`; 0 if there is none. */
   cleared_seq: number;
 }
 
@@ -25,19 +25,21 @@ export interface FollowOptions<F extends Format = "parts"> {
   afterSeq?: number;
   /** By default `parts`: the messages as stored. */
   format?: F;
-  /** As in `page`. */
+  /** `reference` gives the paths of files instead of their contents. */
   media?: "inline" | "reference";
   /** Ends the stream. */
   signal?: AbortSignal;
-  /** Gets each delta before the grown message comes. A message may also grow without one. */
+  /** Called with each delta before the updated message is yielded. Not every update has a delta. */
   onDelta?: (delta: Delta) => void;
-  /** Another branch is active: drop your messages after `keep_seq`. Those of that branch follow. */
+  /**
+   * Called when the branch changes. Drop your messages after `keep_seq`; the new branch follows.
+   */
   onBranch?: (event: { head_seq: number; keep_seq: number; version: number }) => void;
   /** Gets all metadata of a message after each patch, while the stream is connected. */
   onMetadata?: (patched: MessageMetadataResponse) => void;
   /** Gets the seq of each erased message. After a new connection a seq may come again. */
   onErased?: (seq: number) => void;
-  /** Gets all that is hidden when the stream is live, and after each change. */
+  /** Called with all hidden ranges once the stream has caught up, and whenever they change. */
   onHidden?: (hiding: Hiding) => void;
   /** @internal Gets the name of each event, and a function that decodes its data. */
   onEvent?: (event: string, data: () => any) => void;
@@ -57,8 +59,8 @@ export const FOLLOW_OPTIONS = [
 ] as const;
 
 /**
- * The messages of the context at `path`. An open one may grow wherever it stands: it comes again
- * with the next revision. `ticket` returns a new ticket for each connection, where there is no key.
+ * Stream the messages of the context at `path`, reconnecting as needed. A message that grows is
+ * yielded again with its next revision. Without an API key, `ticket` authorizes each connection.
  */
 export async function* follow<F extends Format>(
   exchange: Exchange,
@@ -109,8 +111,8 @@ export async function* follow<F extends Format>(
       if (!response.ok && leader) continue;
       if (!response.ok) {
         const error = responseError(response, await within(timeoutMs, response.text()));
-        // A stream waits for a new context. So this one was purged, and maybe another one has its
-        // id.
+        // A stream waits for a context that does not exist yet. So these errors mean that the
+        // context was purged, and its id may have been reused.
         if (error.code === "context_not_found" || error.code === "cursor_ahead") return;
         if (!(error instanceof Unavailable)) throw new Fatal(error);
         busyMs = retryAfterMs(response);
@@ -178,7 +180,7 @@ export async function* follow<F extends Format>(
   }
 }
 
-/** Call the app. Its error ends the stream. */
+/** Run one of the app's callbacks. If it throws, the stream ends with that error. */
 function report<T>(callback: ((event: T) => void) | undefined, event: T): void {
   try {
     callback?.(event);
@@ -187,7 +189,7 @@ function report<T>(callback: ((event: T) => void) | undefined, event: T): void {
   }
 }
 
-/** Carries an error that a further connection would not mend. */
+/** Wraps an error that reconnecting would not fix. */
 class Fatal {
   constructor(readonly reason: Error) {}
 }

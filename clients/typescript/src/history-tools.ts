@@ -20,7 +20,7 @@ const READ = "read_message";
 const REMEMBER = "remember";
 const FORGET = "forget";
 const AGAIN = "Call the tool again.";
-/** Characters that are shown before the text that a read has to find. */
+/** Number of characters that `read_message` shows before a match of its `find` argument. */
 const LEAD = 200;
 
 export interface HistoryToolOptions {
@@ -32,7 +32,7 @@ export interface HistoryToolOptions {
 
 const OPTIONS = ["charsMax", "profile"] as const;
 
-/** A failed call. Its message gives the model the next step. */
+/** A failed tool call. Its message tells the model what to do next. */
 class Mistake extends Error {}
 
 /**
@@ -65,7 +65,7 @@ export function historyTools(
 }
 
 /**
- * The same tools as a `ToolSet` of the AI SDK, which runs them.
+ * Return the history tools as a `ToolSet`, which the AI SDK runs by itself.
  *
  *     streamText({ model, messages, tools: { ...own, ...historyToolSet(chat) } });
  */
@@ -82,9 +82,9 @@ export function historyToolSet(
 }
 
 /**
- * Run a call of one of `historyTools`, on the active branch without hidden messages, and in the
- * scope of its recall. Returns the text for the model. A wrong call, an unknown name and
- * `Unavailable` give it an error message.
+ * Run a model's call to one of the `historyTools`, and return the text for the model. The tools see
+ * the visible messages of the active branch, and the chats in the recall `scope`. Invalid
+ * arguments, an unknown name and `Unavailable` are returned as error text.
  *
  *     const content = await runHistoryTool(chat, call.name, call.input);
  *
@@ -124,12 +124,12 @@ function parsed(input: unknown): Arguments {
     const value = typeof input === "string" ? JSON.parse(input) : input;
     if (value && typeof value === "object" && !Array.isArray(value)) return value;
   } catch {
-    // The same mistake.
+    // Invalid JSON gets the error below.
   }
   throw new Mistake(`The arguments must be a JSON object. ${AGAIN}`);
 }
 
-/** Models also write "7" and "#7", and null for what they leave out. */
+/** Parse a whole-number argument. Models also write "7" and "#7", and null for no value. */
 function whole(input: Arguments, name: string, fallback?: number): number {
   const match = /^#?(\d{1,12})(\.0)?$/.exec(`${input[name] ?? fallback}`);
   if (!match) throw new Mistake(`\`${name}\` must be a whole number, such as 3. ${AGAIN}`);
@@ -155,7 +155,7 @@ async function change(chat: Context, name: string, input: Arguments): Promise<st
   }
 }
 
-/** `id` lacks the prefix of the store. */
+/** Return the label for a result from another conversation, or "". `id` is without the prefix. */
 function place(chat: Context, id = chat.id): string {
   return id === chat.id ? "" : `, other conversation ${chat.shared.prefix}${id}`;
 }
@@ -212,7 +212,7 @@ async function read(chat: Context, input: Arguments, charsMax: number): Promise<
   return `[history: #${seq} ${who}${part}]${more}\n${text.slice(start, end).join("")}`;
 }
 
-/** The texts of a message of OpenAI. A file is only named. */
+/** Return the texts and tool calls of an OpenAI message as strings. A file shows only its type. */
 function pieces(message: any): string[] {
   const content = message.content || message.refusal || [];
   const parts: any[] = typeof content === "string" ? [{ text: content }] : content;

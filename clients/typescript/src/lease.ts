@@ -13,13 +13,13 @@ import { read, type Received, type RequestOptions } from "./exchange.js";
 import { warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
 
-/** Time without a renewal after which a node takes the worker for dead. */
+/** Time without a renewal after which a node presumes the worker dead. */
 const LEASE_MS = 12_000;
 const RENEW_MS = LEASE_MS / 2;
-/** Minimum time between two renewals that bring no news. */
+/** Minimum time between two renewals if the first reported no change. */
 export const RETRY_MS = 1_000;
 
-/** What a lease needs of its context. */
+/** The part of `Context` that a lease uses to send requests. */
 export interface Sender {
   readonly shared: Shared;
   send(method: string, path: string, options?: RequestOptions): Promise<Received>;
@@ -29,14 +29,14 @@ export interface Sender {
 export class Lease {
   /** The newest message of the turn. */
   seq = 0;
-  /** The worker's draft, as far as the node has told; 0 if there is none. */
+  /** The seq of the worker's partial answer, as last reported by the node; 0 if there is none. */
   draftSeq = 0;
   isFollowed = false;
   isStopped = false;
   isHeld = false;
   /** Set if the context was deleted or purged. */
   error: Error | undefined;
-  /** Called when a renewal has changed one of these fields. */
+  /** Called when a renewal changes the lease's state, as after a stop or a new follower. */
   onNews = () => {};
 
   readonly stopping = new AbortController();
@@ -49,7 +49,7 @@ export class Lease {
   private isRenewing = false;
   private timer: ReturnType<typeof setTimeout> | undefined;
 
-  /** It is given up after `idleMs` without a `touch`, so that a hung app blocks no question. */
+  /** The lease is released after `idleMs` without a `touch`, so a hung app blocks no question. */
   constructor(
     private readonly context: Sender,
     readonly id: string,
@@ -58,7 +58,7 @@ export class Lease {
     this.claim = new Claim(context, id);
   }
 
-  /** Whether the node may have taken the worker for dead, as after a blocked event loop. */
+  /** Whether the lease may have expired, for example because the event loop was blocked. */
   get mayBeLost(): boolean {
     return !this.isHeld || this.hasLapsed || performance.now() > this.renewedAt + LEASE_MS;
   }
@@ -84,13 +84,15 @@ export class Lease {
     this.touchedAt = performance.now();
   }
 
-  /** Say whether followers and stops must be learned at once, which takes a connection. */
+  /**
+   * Turn long polling on or off. It reports followers and stops at once, but holds a connection.
+   */
   listen(isListening: boolean): void {
     if (isListening && !this.isListening) this.schedule(0);
     this.isListening = isListening;
   }
 
-  /** Let another worker answer. The node stores `ending`, unless the answer has one. */
+  /** Release the lease for other workers. The node stores `ending`, unless the answer has one. */
   async release(ending?: Ending): Promise<void> {
     if (!this.isHeld) return;
     this.drop();
@@ -146,7 +148,7 @@ export class Lease {
     return this.isListening && !this.isStopped;
   }
 
-  /** Returns whether the node had news. */
+  /** Renew the lease. Returns whether its status, followers or draft have changed. */
   private async renew(): Promise<boolean> {
     const { seq, isFollowed: followed, draftSeq: draft_seq } = this;
     const waitMs = Math.min(RENEW_MS, 0.6 * this.context.shared.exchange.timeoutMs);
@@ -165,7 +167,9 @@ export class Lease {
     return true;
   }
 
-  /** The response's JSON; undefined if it has none, or the cluster has no leases yet. */
+  /**
+   * Send a lease request. Returns its JSON; undefined if empty, or if the cluster has no leases.
+   */
   private async send(method: string, options: RequestOptions) {
     const sent = this.context.send(method, `/leases/${this.id}`, options);
     const response = await sent.catch(unlessUnsupported);
@@ -173,7 +177,7 @@ export class Lease {
   }
 }
 
-/** Throws an error, unless it is from a node of 0.2, or a cluster that is not finalized. */
+/** Rethrow an error, unless it means that the cluster does not support leases yet. */
 export function unlessUnsupported(error: any): undefined {
   if (!["route_not_found", "unprocessable"].includes(error.code)) throw error;
   warnOnce(

@@ -1,7 +1,7 @@
 /**
  * Turns what an SDK returns into JSON, without importing any SDK.
  *
- * The server reads the message formats. This module only opens the objects around them.
+ * The server reads the message formats. This module only unwraps the response objects around them.
  */
 
 type JsonObject = Record<string, any>;
@@ -30,11 +30,11 @@ function open(given: any): JsonObject[] {
   }
   if (typeof given.toDict === "function") return [given.toDict()]; // LangChain
   if (!("role" in given)) {
-    // A choice of answers has one: the first.
+    // If a response has several choices, only the first is stored.
     const { usage, model } = given;
     if (given.choices) return charged([signed(given.choices[0]?.message, model)], usage); // OpenAI
     if (given.candidates) {
-      // Gemini. Without a word, there are no parts.
+      // Gemini leaves out `parts` in an empty answer.
       const content = given.candidates[0]?.content;
       const parts = content?.parts ?? [{ text: "" }];
       const message = signed(content && { ...content, parts }, given.modelVersion);
@@ -50,21 +50,21 @@ function open(given: any): JsonObject[] {
       return charged([{ ...message, content }], usage);
     }
     if (given.object === "response") return charged(open(given.output), usage, model); // OpenAI
-    // The AI SDK; the second is that up to version 6.
+    // The AI SDK. Up to version 6, it has `response.messages`.
     const messages = given.responseMessages ?? given.response?.messages;
     if (messages) return ofSteps(open(messages), given);
   }
   return [given];
 }
 
-/** The messages of a response, with its usage on the last one of the model. */
+/** Attach a response's token usage to its last message that is not a tool result. */
 function charged(messages: JsonObject[], usage: object | undefined, model?: string): JsonObject[] {
   const last = messages.filter((each) => each.role !== "tool").pop();
   const counted = usage && { usage: model ? { ...usage, model } : usage };
   return messages.map((each) => (each === last ? { ...each, ...counted } : each));
 }
 
-/** The messages of the AI SDK's result. Its steps may have different models. */
+/** Attach each step's usage and model to its message in an AI SDK result. */
 function ofSteps(messages: JsonObject[], result: JsonObject): JsonObject[] {
   const steps = [...(result.steps ?? [])];
   if (steps.length !== messages.filter((each) => each.role === "assistant").length) {
@@ -76,13 +76,15 @@ function ofSteps(messages: JsonObject[], result: JsonObject): JsonObject[] {
   });
 }
 
-/** The message with the model that wrote it: signatures are only valid for that one. */
+/**
+ * Record which model wrote a message, because thinking signatures are valid only for that model.
+ */
 function signed(message: JsonObject | undefined, model: unknown): JsonObject {
   if (!message) throw new TypeError("The response has no message.");
   return typeof model === "string" ? withMetadata(message, { model }) : message;
 }
 
-/** The message with more metadata. What it has already stays. */
+/** Return a copy of the message with more metadata. Existing fields take precedence. */
 export function withMetadata(message: JsonObject, metadata: JsonObject): JsonObject {
   const { data } = message;
   // LangChain
@@ -90,10 +92,7 @@ export function withMetadata(message: JsonObject, metadata: JsonObject): JsonObj
   return { ...message, metadata: { ...metadata, ...message.metadata } };
 }
 
-/**
- * A response with the files in its messages as the format's SDK takes them: the AWS SDK wants bytes
- * where JSON has base64.
- */
+/** Decode the base64 files in a `bedrock` response, because the AWS SDK expects bytes. */
 export function withBytes(body: any, format: string | undefined): any {
   if (format !== "bedrock") return body;
   const system = body.system && { system: decoded(body.system) };

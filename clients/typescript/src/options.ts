@@ -29,7 +29,9 @@ function similarity(one: string, other: string): number {
   );
 }
 
-/** Ignores case and underscores, so that a name of the HTTP API finds its form in camel case. */
+/**
+ * Split a name into letter pairs. Case and underscores are ignored, so `if_seq` matches `ifSeq`.
+ */
 function letterPairs(name: string): string[] {
   const letters = ` ${name.toLowerCase().replaceAll("_", "")}`;
   return [...letters].map((_, at) => letters.slice(at, at + 2));

@@ -6,20 +6,23 @@
  * The server checks the values. A wrong one throws `InvalidRequest`.
  */
 
-/** How a window is compacted, and what returns to it. `ref` names a stored policy. */
+/** How a window is compacted, and how old messages are recalled. `ref` names a stored policy. */
 export type Policy = (Strategy & { recall?: Recall }) | { ref: string };
 
 /** Brings back messages that have left the window, as a block before a user's message. */
 export interface Recall {
   /** By default `auto`. With `asked`, only for an append with `recall: true`. */
   when?: "asked" | "auto" | "always";
-  /** Maximum size of a block, 64 to 32,000; by default it follows the budget. */
+  /** Maximum tokens recalled for a question, 64 to 32,000; by default it depends on the budget. */
   tokens?: number;
-  /** By what factor an older match must beat the window's for `auto`: 1.5, or 1 in large budgets. */
+  /**
+   * For `auto`, the factor by which an old message must match better than those in the window. By
+   * default 1.5, or 1 with large budgets.
+   */
   ratio?: number;
   /**
-   * A key of the metadata, such as `user`: open with that user's profile, and recall also from the
-   * contexts with the same value.
+   * A metadata key, such as `user`. The window then begins with that user's profile, and messages
+   * are also recalled from other contexts with the same value.
    */
   scope?: string;
 }
@@ -38,17 +41,17 @@ type Strategy =
 export interface StrategyConfig {
   /** Number of first messages that stay, without system messages; 0 (the default) to 100. */
   keep_first?: number;
-  /** Whether those are shortened before a long last user message is. */
+  /** Whether to shorten the `keep_first` messages before shortening a long last user message. */
   keep_question?: boolean;
-  /** Whether the window keeps a list of the ids, paths and the like in what has left it. */
+  /** Whether the window keeps a list of the ids, paths and similar values from removed messages. */
   identifiers?: boolean;
   /** Tool results in the window become minified JSON, or the smaller of that and TOON. */
   compress?: "json" | "toon" | null;
-  /** Leaves parts out of old messages before turns leave. */
+  /** Drops parts of old messages before whole turns are removed. */
   skip_parts?: SkipPartsOption | null;
-  /** Replaces old images, files, sound and video with a note before turns leave. */
+  /** Replaces old images, files, audio and video with a note before whole turns are removed. */
   clear_media?: boolean | ClearMediaOption;
-  /** Replaces old results of tools with a placeholder before turns leave. */
+  /** Replaces old tool results with a placeholder before whole turns are removed. */
   clear_tool_results?: boolean | ClearToolResultsOption;
 }
 
@@ -57,7 +60,9 @@ export interface StrategyConfig {
  * `identifiers` is true by default.
  */
 export interface AutoConfig extends StrategyConfig {
-  /** After a longer pause, the window is compacted early. Off by default; 300 suits coding agents. */
+  /**
+   * Compact early after a pause of more seconds than this. Off by default; 300 suits coding agents.
+   */
   cache_lifetime_s?: number;
   /** Names of tools whose results stay, such as one that loads a skill. */
   exclude_tools?: readonly string[];
@@ -83,7 +88,7 @@ export interface ClearToolResultsOption {
   keep_last?: number;
   /** Names of tools whose results stay. */
   exclude_tools?: readonly string[];
-  /** Nothing is cleared if that gains fewer tokens; by default 0. */
+  /** Results are cleared only if that saves at least this many tokens; by default 0. */
   clear_at_least?: number;
 }
 
@@ -104,7 +109,7 @@ export interface SkipPartsConfig extends StrategyConfig {
   skip_kinds?: readonly string[] | null;
   /** Number of newest messages that stay whole; by default 0. */
   keep_last?: number;
-  /** As in `LastNConfig`. */
+  /** Maximum number of messages in the window, as in `LastNConfig`. */
   limit?: number | null;
 }
 
@@ -117,7 +122,7 @@ export interface CompactorConfig extends StrategyConfig {
   max_tokens?: number;
   /** Seconds for one run, 0.1 to 3,600; by default 60. */
   timeout_s?: number;
-  /** Maximum for one context, 1 to 10,000; by default 30. */
+  /** Maximum runs per hour for one context, 1 to 10,000; by default 30. */
   runs_per_hour?: number;
 }
 
@@ -133,7 +138,7 @@ export interface SummarizeConfig extends CompactorConfig {
   key?: string | null;
   /** Instructions that replace the built-in ones. */
   prompt?: string | null;
-  /** More members for the body of the request, such as `temperature`. */
+  /** Extra fields for the request body, such as `temperature`. */
   parameters?: Record<string, unknown>;
 }
 

@@ -7,11 +7,11 @@ import { lost, read, responseError, retryAfterMs, RetryBudget } from "./exchange
 import { checkOptions } from "./options.js";
 import type { Shared } from "./shared.js";
 
-/** The contexts that match all that is given. */
+/** Selects the contexts that match all given fields. */
 export interface Selector {
-  /** The beginning of their ids. */
+  /** Only contexts whose ids begin with this prefix. */
   prefix?: string;
-  /** Values of their metadata. */
+  /** Only contexts whose metadata has these values. */
   metadata?: Record<string, string | number | boolean>;
 }
 
@@ -28,14 +28,14 @@ export type Receipt = Pick<ErasureResponse, "dry_run" | "contexts" | "messages" 
   kept_profiles: string[];
 };
 
-/** Each field selects events. */
+/** Filters for the audit trail. An event must match all given fields. */
 export interface AuditFilter {
   /** Such as `purgeContext`, `eraseMessage` or `putPolicy`. */
   action?: string;
   keyName?: string;
   requestId?: string;
   contextId?: string;
-  /** A time in RFC 3339. */
+  /** Only events since this time, in RFC 3339. */
   since?: string;
 }
 
@@ -112,7 +112,10 @@ export async function* audit(
   } while (cursor);
 }
 
-/** The selector with the store's prefix. JSON would drop an undefined value, and so select more. */
+/**
+ * Validate a selector and add the store's prefix. Empty values are rejected, because JSON would
+ * drop an undefined value and so select more contexts.
+ */
 function checked(shared: Shared, { prefix = "", metadata = {} }: Selector): Required<Selector> {
   const values = Object.values(metadata);
   if (!(prefix || values.length) || values.some((value) => (value ?? "") === "")) {

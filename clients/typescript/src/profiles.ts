@@ -6,7 +6,7 @@ import { read } from "./exchange.js";
 import { ownId } from "./search.js";
 import type { Shared } from "./shared.js";
 
-/** One field of the metadata: the `scope` of the recall, and the user's value. */
+/** Identifies a user by the metadata field that the recall `scope` names: `{ user: "42" }`. */
 export type User = Record<string, string | number>;
 
 /** The calls on the profile of a user, who is named by metadata or by the id of a context. */

@@ -2,7 +2,7 @@
 
 import type { SearchResponse, SearchResult } from "./api.js";
 
-/** A node reads only the beginning and the end of a longer text, and a URL has a limit. */
+/** Maximum query length. URLs are limited, and a node reads only both ends of a longer query. */
 const TEXT_CHARS_MAX = 4_000;
 
 export interface SearchOptions {
@@ -27,7 +27,7 @@ export function searchQuery(text: string): string {
   return text.length > TEXT_CHARS_MAX ? `${text.slice(0, half)} ${text.slice(-half)}` : text;
 }
 
-/** With the ids as the app knows them. */
+/** Convert a search response to results, removing the store's prefix from the context ids. */
 export function toResults(response: SearchResponse, prefix: string): SearchResults {
   const { results, complete, embeddings } = response;
   const own = results.map((each) => ({
@@ -38,7 +38,7 @@ export function toResults(response: SearchResponse, prefix: string): SearchResul
   return Object.defineProperties(own, members) as SearchResults;
 }
 
-/** The scope of a recall may have contexts without the prefix. */
+/** Remove the store's prefix from an id. Recalled contexts may not have the prefix. */
 export function ownId(id: string, prefix: string): string {
   return id.startsWith(prefix) ? id.slice(prefix.length) : id;
 }

@@ -18,7 +18,7 @@ export interface Settings {
   trigger?: number;
   /** The same as `trigger`, under the name that the HTTP API and the library use. */
   triggerRatio?: number;
-  /** The share that a compaction leaves. It must be below `trigger`. */
+  /** The share of the budget that is in use after a compaction. It must be below `trigger`. */
   targetRatio?: number;
   /** What counts the tokens, such as `o200k_base`. By default `model` decides. */
   tokenizer?: string;
@@ -38,7 +38,10 @@ export interface Settings {
    * it. Null removes it, so that the policy's applies.
    */
   instructions?: string | readonly object[] | null;
-  /** The same for the definitions of tools, in the shape of any SDK. */
+  /**
+   * Tool definitions, in the shape of any SDK. They count against the budget, and each window has
+   * them. Null removes them, so that the policy's apply.
+   */
   tools?: Tools | null;
   /**
    * Time without a write after which the context is purged, such as `30d`, or `forever`. Null
@@ -69,7 +72,7 @@ function policyNamed(name: string): object {
   return SIMPLE_STRATEGIES.includes(name) ? { strategy: name } : { ref: name };
 }
 
-/** The settings by their names in the API. */
+/** Convert settings to the fields of the HTTP API. */
 export function toApiFields(settings: Settings): Record<string, unknown> {
   checkOptions(settings, SETTINGS);
   const { trigger, triggerRatio } = settings;
@@ -93,10 +96,12 @@ export function toApiFields(settings: Settings): Record<string, unknown> {
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined));
 }
 
-/** A request first names longer settings, and those with tools, by their hash alone. */
+/** Settings longer than this, or with tools, are first sent as a hash only. */
 const INLINE_CHARS_MAX = 2048;
 
-/** Two FNV-1a hashes of the JSON of settings. Empty if they are small enough for each request. */
+/**
+ * Hash the settings with two FNV-1a passes. Returns "" if they are small enough to send in full.
+ */
 export function hashIfLarge(settings: Record<string, unknown>): string {
   const text = JSON.stringify(settings);
   if (!settings.tools && text.length <= INLINE_CHARS_MAX) return "";
@@ -113,7 +118,7 @@ const warned = new Set<string>();
 /** Number of warnings that are remembered, so that each is shown once. */
 const WARNED_MAX = 100;
 
-/** Say once what the server has to say about a window. */
+/** Log a warning, unless the same text was already logged. */
 export function warnOnce(text: string): void {
   if (warned.has(text)) return;
   if (warned.size >= WARNED_MAX) warned.clear();

@@ -16,9 +16,9 @@ const NODE_ID = "X-Context-Node-Id";
 const DETOURS_MAX = 8;
 /** Time after a node's last response for which it gets requests without another probe. */
 const VERIFIED_MS = 60_000;
-/** Minimum time until the next refresh after a complete one. */
+/** Minimum time until the next refresh, after a refresh that reached all nodes. */
 const REFRESH_MS = 1_000;
-/** The same after one with failures. If no node was ever reached, it grows to `RETRY_MAX_MS`. */
+/** The delay after a refresh that missed some nodes. It grows if no node was ever reached. */
 const RETRY_MS = 10_000;
 const RETRY_MAX_MS = 600_000;
 /** Number of failed probes after which a client that has never reached a node stops probing. */
@@ -31,7 +31,7 @@ export interface Node {
   heardAt: number;
 }
 
-/** The response of `GET /v1/shards`, and the nodes that are verified. */
+/** Tracks each shard's leader (`GET /v1/shards`), and the nodes that this client can reach. */
 export class ShardMap {
   private found: Found = { shards: 0, nodes: [] };
   /** By shard: the id of its leader. */
@@ -84,7 +84,7 @@ export class ShardMap {
     this.refresh().catch(() => {});
   }
 
-  /** Use only the given URLs for a long time. */
+  /** Stop using discovered nodes for `RETRY_MAX_MS`, so that requests go to the configured URLs. */
   suspend(): void {
     this.verified.clear();
     this.refreshAt = this.now() + RETRY_MAX_MS;
@@ -118,8 +118,8 @@ export class ShardMap {
   }
 
   /**
-   * The URLs at which nodes may be that are not verified. Several given URLs are probably those of
-   * single nodes, and may work where the advertised ones do not.
+   * Return the URLs to probe for unverified nodes. If several URLs are configured, each probably
+   * leads to one node, and may work where the advertised URL does not.
    */
   private candidates(): Set<string> {
     const { givenUrls, found, verified } = this;

@@ -13,7 +13,7 @@ export class Shared {
     readonly ticket?: (contextId: string) => Promise<string>,
   ) {}
 
-  /** A context of a response, with its id as the app knows it. */
+  /** Return a context's info with the store's prefix removed from its id. */
   withoutPrefix(context: ContextResponse): ContextResponse {
     const { prefix } = this;
     const { id } = context;

@@ -34,8 +34,8 @@ export interface StoreOptions {
   /** Milliseconds for which a call is retried after its first failure; by default 60,000. */
   retryMs?: number;
   /**
-   * Memory for the windows that were read, of which nodes then send only what is new; by default
-   * 64 MiB. 0 turns the cache off.
+   * Size of the window cache, which lets nodes send only what has changed; by default 64 MiB. 0
+   * turns the cache off.
    */
   windowCacheBytes?: number;
   /**
@@ -95,7 +95,7 @@ export class Store {
   private readonly shared: Shared;
 
   /**
-   * Sends nothing yet.
+   * Create a client, without sending a request.
    *
    * @throws `TypeError` if a URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
    */
@@ -127,7 +127,7 @@ export class Store {
   }
 
   /**
-   * One conversation. This sends nothing: the context begins with its first message.
+   * Return a handle to a conversation. This sends nothing: the first message creates the context.
    *
    *     const chat = store.context("chat-42", { budget: 50_000, policy: { strategy: "last_n" } });
    *
@@ -135,7 +135,7 @@ export class Store {
    * @param settings - Each append and each window of this object has them, whatever other calls
    *   ask for. What they leave out is the context's own: from `update`, or from the call that
    *   created it.
-   * @throws `TypeError` if the id is empty, no text, `.` or `..`.
+   * @throws `TypeError` if the id is empty, not a string, `.` or `..`.
    */
   context(id: string, settings: Settings = {}): Context {
     return new Context(this.shared, id, settings);
@@ -224,8 +224,8 @@ export class Store {
   }
 
   /**
-   * Erase an entry of a user's `profile`. Other chats no longer get quotes of its sources, up
-   * to the end of the turns in which it was written (`DELETE /profile/{id}`).
+   * Erase an entry of a user's `profile` (`DELETE /profile/{id}`). Other chats also stop recalling
+   * the messages that it came from, up to the end of the turns in which it was written.
    *
    * @throws `NotFound` if the profile has no such entry.
    */
@@ -240,7 +240,7 @@ export class Store {
    *
    * When it returns, all are gone. After an error some may be left: call it again.
    *
-   * @throws `TypeError` if the selector is empty, or one of its values.
+   * @throws `TypeError` if the selector or one of its values is empty.
    */
   erase(options: Selector & { /** Only report it. */ dryRun?: boolean }): Promise<Receipt> {
     return erase(this.shared, options);
@@ -258,8 +258,8 @@ export class Store {
   }
 
   /**
-   * Erasures and administrative calls, the newest first, read page by page (`GET /audit`). The key
-   * needs the scope `admin`. One with a prefix gets the events of its own keys.
+   * Iterate over erasures and administrative calls, newest first (`GET /audit`). The API key needs
+   * the scope `admin`. A key with a prefix gets only the events of its own keys.
    */
   audit(filter: AuditFilter = {}): AsyncGenerator<AuditEventResponse, void, undefined> {
     checkOptions(filter, ["action", "keyName", "requestId", "contextId", "since"]);
@@ -291,7 +291,7 @@ function selection(shared: Shared, { prefix = "", metadata }: SearchOptions) {
   return query;
 }
 
-/** A variable of the environment, where there is one. */
+/** Read an environment variable; undefined if it is empty or the runtime has none. */
 function variable(name: string): string | undefined {
   return (globalThis as any).process?.env?.[name] || undefined;
 }

@@ -3,7 +3,7 @@
 /** A list in the shape of any SDK, or a `ToolSet` of the AI SDK. */
 export type Tools = readonly object[] | Record<string, object>;
 
-/** What a model reads of the tools. A schema may be zod's, or of `jsonSchema()`. */
+/** Return the tools' definitions as JSON. A schema may come from zod or from `jsonSchema()`. */
 export function toolsAsJson(tools: Tools): Tools {
   if (Array.isArray(tools)) return tools;
   return mapValues(tools, (tool) => {

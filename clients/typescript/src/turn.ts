@@ -7,7 +7,7 @@
  * The worker that answers holds the turn's lease, and the others wait for its answer. Each step has
  * an idempotency key, so it is stored once even if two workers believe that they have the lease.
  *
- * A draft is no step of the turn. The next append takes its place, and after a failure the next
+ * A draft is not a step of the turn. The next append takes its place, and after a failure the next
  * worker answers on a new branch.
  */
 
@@ -26,7 +26,7 @@ const POLL_INTERVAL_MS = 500;
 const PAGE = 200;
 /** The field of a message's metadata with the id of the question that it answers. */
 const MARK = "turn";
-/** The field of a draft's metadata. It stays if the answer is interrupted. */
+/** The metadata field that marks a partial answer. It stays if the answer is interrupted. */
 const DRAFT = "incomplete";
 const TAKEN = "Another worker has continued this turn. Begin it again to get the answer.";
 const STOPPED = "The answer was stopped.";
@@ -40,9 +40,9 @@ export interface TurnOptions {
 }
 
 export interface TurnAppendOptions {
-  /** The window that the model answered. Claude's thinking is only valid together with it. */
+  /** The window that the model was given. Claude's thinking is valid only for that window. */
   window?: { version: number };
-  /** The format of the messages. By default their shape tells it. */
+  /** The format of the messages. By default it is detected from their shape. */
   format?: Format;
 }
 
@@ -50,7 +50,7 @@ export type TurnStepOptions = TurnAppendOptions &
   Pick<WindowOptions, "model" | "modelFamily" | "budget" | "cacheMarks">;
 
 export interface TurnWriteOptions extends Pick<TurnAppendOptions, "window"> {
-  /** The provider's, such as `length`, if this chunk has one. */
+  /** The provider's finish reason, such as `length`, if this chunk has one. */
   finishReason?: string | null;
 }
 
@@ -84,8 +84,8 @@ type Send<T> = (messages: object, options: object) => Promise<T>;
  */
 export class Turn {
   /**
-   * The text of the answer. Undefined while the model has to say something, at first and after tool
-   * calls.
+   * The text of the final answer. Undefined while the model still has to be called: at the start,
+   * and after tool calls.
    */
   answer: string | undefined;
   /** How the answer has ended. The stored answer has the same in its metadata. */
@@ -105,15 +105,17 @@ export class Turn {
   private newest!: Message;
   /** The last message of the context that was read. */
   private readSeq = 0;
-  /** A draft after the newest message of the turn, as it was last read. */
+  /** The stored partial answer that follows the turn's newest message, as last read. */
   private storedDraft: Message | undefined;
   /** Whether a later question follows `storedDraft` on its branch. */
   private hasMovedOn = false;
-  /** The seqs of the tombstones that were read. They do not name their turn. */
+  /**
+   * The seqs of all erased messages seen. An erased message no longer says which turn it was in.
+   */
   private readonly erased = new Set<number>();
   /** Whether the question was hidden or cleared when the turn began. */
   private isHidden = false;
-  /** Whether the active branch may not be the one on which the turn goes on. */
+  /** Whether to switch to this turn's branch before answering, as another may be active. */
   private mustSwitch = false;
 
   /** @internal */
@@ -204,7 +206,9 @@ export class Turn {
     draft.update({ ...draft.form, parts });
   }
 
-  /** Give this to the model's call, so that a stop also ends a model that is silent. */
+  /**
+   * An abort signal for the model call, so that a stop works even while the model sends nothing.
+   */
   get signal(): AbortSignal {
     this.lease.listen(true);
     return this.lease.stopping.signal;
@@ -250,7 +254,7 @@ export class Turn {
     }));
   }
 
-  /** As `append`, and return the next window. See `Context.step`. */
+  /** Append the model's answer or tool results, and return the next window. See `Context.step`. */
   async step<F extends Format>(
     format: F,
     messages: object,
@@ -263,7 +267,7 @@ export class Turn {
   }
 
   /**
-   * End the answer as `failed`, and throw the error again. After a stop, it is not
+   * End the answer as `failed`, and rethrow the error. If the answer was stopped, nothing is
    * thrown, and the text so far becomes `answer`.
    */
   async fail(error: unknown): Promise<void> {
@@ -276,8 +280,8 @@ export class Turn {
   }
 
   /**
-   * Let another worker answer, if there is no answer yet. So another try can go on at once. The
-   * text from `write` stays in the history, with the ending `stopped`.
+   * Release the turn, so that a retry or another worker can continue at once if it has no answer
+   * yet. The text from `write` stays in the history, with the ending `stopped`.
    */
   leave(): Promise<void> {
     const isCut = this.draft || this.lease.isStopped;
@@ -301,8 +305,8 @@ export class Turn {
   }
 
   /**
-   * With these, an append also takes the lease and returns the stored messages. They are headers,
-   * because a node of 0.2 would refuse an unknown field.
+   * Headers that make an append also take the lease and return the stored messages. They are not
+   * body fields, because a 0.2 node would reject those.
    */
   private get headers(): Record<string, string> {
     return { "Context-Lease": this.lease.id, Prefer: "return=representation" };
@@ -348,8 +352,8 @@ export class Turn {
   }
 
   /**
-   * Go on after the node may have taken this worker for dead. What it has then marked as abandoned
-   * stays on a branch of its own, so a finished answer is still stored whole.
+   * Reacquire a lease that may have expired. A partial answer that the node marked as abandoned
+   * stays on its own branch, so the finished answer is still stored whole.
    */
   private async takeBack(): Promise<void> {
     const { draft, newest, lease } = this;
@@ -391,8 +395,8 @@ export class Turn {
   }
 
   /**
-   * Read the messages since the last poll, and a draft again, as it may have changed. `page` saves
-   * the first request.
+   * Read the messages since the last poll, and reread any partial answer, which may have changed.
+   * If `page` is given, it replaces the first request.
    */
   private async poll(page?: MessagesResponse): Promise<void> {
     if (this.storedDraft) this.readSeq = this.storedDraft.seq - 1;
@@ -416,7 +420,7 @@ export class Turn {
     }
   }
 
-  /** Take in the next message of the context. */
+  /** Update the turn's state with the next message read from the context. */
   private note(message: Message): void {
     const { seq, parent = seq - 1, metadata } = message;
     const isOwn = metadata[MARK] === this.id;
@@ -434,12 +438,12 @@ export class Turn {
   }
 }
 
-/** Whether a message only says that a turn was interrupted while it had no draft. */
+/** Whether a message is the empty answer that marks a turn interrupted before it had any text. */
 function isEmptyAnswer({ metadata, parts }: Message): boolean {
   return "ending" in metadata && parts.every(({ text }) => text === "");
 }
 
-/** The messages, of which the first takes the place of the open message `id`. */
+/** Return the messages so that the first one overwrites the partial answer with this `id`. */
 function asRevision([first, ...others]: any[], id: string): object[] {
   if (first.data) return [{ ...first, data: { ...first.data, id } }, ...others]; // LangChain
   if (first.id && first.type && !("stop_reason" in first)) {

@@ -19,7 +19,7 @@ export interface Requests {
 export type Format = keyof Requests;
 
 export interface WindowOptions {
-  /** The model that gets the window. The window is fitted to one that takes less. */
+  /** The model that gets the window. If its context limit is smaller, the window is cut to fit. */
   model?: string;
   /** The real name of `model` if that is an alias. */
   modelFamily?: string;
@@ -36,11 +36,11 @@ export interface WindowOptions {
    * That is faster in a chat with many edits or hidden messages.
    */
   segments?: boolean;
-  /** With `false`, the window has no marks for the prompt cache but your own. */
+  /** With `false`, the store adds no prompt cache breakpoints. Your own are kept. */
   cacheMarks?: boolean;
 }
 
-/** Messages as the SDK of a format has them. */
+/** The type of a message in the format `F`. */
 export type Formatted<F extends Format> = F extends "parts" ? Message : any;
 
 /**
@@ -54,14 +54,14 @@ export type Window<F extends Format = Format> = Omit<FormattedWindow, "messages"
   messages: Formatted<F>[];
 };
 
-/** The window in a response of the server. */
+/** Build a `Window`, with the arguments for the SDK's call, from the server's response. */
 export function parseWindow<F extends Format>(format: F, body: any): Window<F> {
   const { system, instructions, messages, input, contents, toolConfig } = body;
   const tools = body.tools && format.startsWith("ai-sdk") ? toToolSet(body.tools) : body.tools;
   const request: any = contents
     ? { contents, config: present({ systemInstruction: body.system_instruction, tools }) }
     : present({ system, instructions, messages, input, tools, toolConfig });
-  // Version 7 rejects system messages among the others unless it is told to expect them.
+  // AI SDK 7 rejects system messages in `messages` without this option.
   if (format === "ai-sdk-model") request.allowSystemInMessages = true;
   return { ...body, messages: messages ?? input ?? contents, request };
 }

@@ -1,2 +1,4 @@
-"""Context Store in the places where frameworks keep conversations. Each module needs its
-framework: `pip install './clients/python[openai-agents]'`."""
+"""Adapters that let agent frameworks keep their conversations in Context Store.
+
+Each module needs its framework: `pip install './clients/python[openai-agents]'`.
+"""

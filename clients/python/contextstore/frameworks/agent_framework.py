@@ -36,9 +36,9 @@ from contextstore.frameworks.model_calls import AsyncCalledContext, stale_seqs
 from contextstore.policies import Policy
 
 KEPT = "agent_framework"
-"""The type of parts, and the member of parts and metadata, that only this framework knows."""
+"""The part type and the metadata field for data that only this framework understands."""
 APPROVAL = "data-approval"
-"""The type of a person's approval and of its request. No model gets parts of the type `data-*`."""
+"""The part type for tool approval requests and responses. `data-*` parts never reach a model."""
 NO_RESULT = "[no result was received for this call]"
 _FIELDS = {
     "text": ("text", {"text": "text"}),
@@ -51,15 +51,15 @@ _FIELDS = {
     "data": ("file", {"uri": "url", "media_type": "mediaType"}),
     "uri": ("file", {"uri": "url", "media_type": "mediaType"}),
 }
-"""The server's type of a part for that of a content, and its names of their fields."""
+"""Maps each of the framework's content types to the store's part type and field names."""
 MEMBERS = ("author_name", "message_id", "additional_properties")
-"""What a message has besides its role and its contents."""
+"""The fields of a framework message, other than role and contents, that are kept as metadata."""
 _TYPES = {kind: (type, names) for type, (kind, names) in _FIELDS.items()}
 _BREAKPOINT = {"cache_control": {"type": "ephemeral"}}
 _CONTEXT: ContextVar[AsyncCalledContext | None] = ContextVar("context", default=None)
-"""The context of the run that reads or saves messages. Those methods have no argument for it."""
+"""Passes the run's context to `get_messages` and `save_messages`, which have no argument for it."""
 _RESPONSE: ContextVar[Any] = ContextVar("response", default=None)
-"""The response whose messages are saved. `save_messages` has no argument for it."""
+"""Passes the model's response to `save_messages`, which needs its token usage."""
 _COUNTS = {
     "input_token_count": "input_tokens",
     "output_token_count": "output_tokens",
@@ -170,7 +170,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
         state: dict[str, Any] | None = None,
         **kwargs: Any,
     ) -> None:
-        """Append messages, all or none."""
+        """Append messages atomically, skipping questions that are already stored and their
+        answers."""
         new = _with_response_usage([_stored(each) for each in messages], _RESPONSE.get())
         while new:
             chat = await self._context(session_id).latest()
@@ -201,7 +202,7 @@ class ContextStoreHistoryProvider(HistoryProvider):
 
 
 class _WindowMiddleware(ChatMiddleware):
-    """Stores the input of each call of the model in one run, and sends the window instead."""
+    """Before each model call of a run, stores the new input and gives the model the window."""
 
     def __init__(
         self,
@@ -213,7 +214,8 @@ class _WindowMiddleware(ChatMiddleware):
         self._history, self._session_id, self._load = history, session_id, load
         self.called = called
         self._saved: dict[int, Message] = {}
-        """The stored input by `id`. Holding the messages keeps their ids from being reused."""
+        """The input messages already stored, by `id()`. Holding them keeps Python from reusing
+        their ids."""
 
     def unsaved(self, messages: Sequence[Message]) -> list[Message]:
         """Return the messages that this middleware has not stored."""
@@ -301,8 +303,8 @@ def _is_repeated(inputs: Sequence[Message], window: Sequence[Message]) -> bool:
 
 
 def _missing_results(last: Message) -> list[Message]:
-    """Return markers for the tool calls of a run that has failed. Providers reject a call without a
-    result, and the server adds its own markers only when it stores another message."""
+    """Return placeholder results for the tool calls that a failed run left unanswered. Providers
+    reject a call without a result, and the server adds placeholders only at the next append."""
     results = [
         Content.from_function_result(each.call_id, result=NO_RESULT)
         for each in last.contents
@@ -312,7 +314,7 @@ def _missing_results(last: Message) -> list[Message]:
 
 
 def _with_response_usage(messages: list[dict[str, Any]], response: Any) -> list[dict[str, Any]]:
-    """The messages, with the usage of the response on the model's last one."""
+    """Attach the response's token usage to the last assistant message, and return the messages."""
     answers = [at for at, each in enumerate(messages) if each["role"] == "assistant"]
     if answers and response is not None and response.usage_details:
         usage = {known: response.usage_details.get(name) for name, known in _COUNTS.items()}
@@ -322,7 +324,7 @@ def _with_response_usage(messages: list[dict[str, Any]], response: Any) -> list[
 
 
 def _stored(message: Message) -> dict[str, Any]:
-    """The message with parts that the server, and every other SDK, understands."""
+    """Convert a framework message to the store's format, which other SDKs can also read."""
     body = message.to_dict()
     contents = body["contents"] or [{"type": "text", "text": ""}]
     parts, others = zip(*map(_split, contents), strict=True)
@@ -336,14 +338,15 @@ def _stored(message: Message) -> dict[str, Any]:
     ]
     metadata = _filled({KEPT: _filled(kept), "denied": denied or None})
     stored = {"role": message.role, "parts": parts, "metadata": metadata}
-    # Only people's apps choose ids. Some models give all their answers the same one.
+    # Only questions keep their ids, because some models give all their answers the same id.
     if message.role == "user" and message.message_id:
         stored["id"] = message.message_id
     return stored
 
 
 def _split(content: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The part for a content, and what only the framework needs. That must not count as tokens."""
+    """Split a content item into a stored part and the fields that only the framework needs. Those
+    fields go into the metadata, where they do not count as tokens."""
     if content["type"] not in _FIELDS:
         kind = APPROVAL if content["type"].startswith("function_approval") else KEPT
         return {"type": kind, "content": content}, {}
@@ -353,6 +356,7 @@ def _split(content: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     if kind == "tool_call":
         arguments = part["input"] or "{}"
         part["input"] = _parsed(arguments)
+        # Keep the model's exact text if encoding the parsed value would not reproduce it.
         if arguments != _written(part["input"]):
             others["arguments"] = arguments
     elif kind == "tool_result":
@@ -369,7 +373,7 @@ def _filled(members: dict[str, Any]) -> dict[str, Any]:
 
 
 def _parsed(arguments: Any) -> Any:
-    """The arguments of a call, which models write as JSON."""
+    """Parse a tool call's JSON arguments. Anything that is not valid JSON is returned unchanged."""
     try:
         return json.loads(arguments) if isinstance(arguments, str) else arguments
     except ValueError:
@@ -377,12 +381,12 @@ def _parsed(arguments: Any) -> Any:
 
 
 def _written(value: Any) -> str:
-    """A text, or the JSON of another value, as models write it."""
+    """Return a string unchanged, and any other value as JSON."""
     return value if isinstance(value, str) else encode(value).decode()
 
 
 def _message_in(message: dict[str, Any]) -> Message:
-    """The framework's message from a stored one, also of another SDK."""
+    """Convert a stored message, which another SDK may have written, to a framework message."""
     kept = dict(message["metadata"].get(KEPT, {}))
     parts, others = message["parts"], kept.pop("contents", [])
     if len(others) != len(parts):  # The policy has left out some parts.

@@ -1,7 +1,9 @@
-"""Messages with nothing for a model, which no window has. Frameworks need some of them: an
-approval, a rewind, an empty answer.
+"""Adds blank messages back to a window.
 
-messages = await with_blanks(chat, await chat.window("parts", explain=True))
+A blank message has no content for a model, so windows leave it out. Frameworks still need some of
+them, such as an approval, a rewind or an empty answer.
+
+    messages = await with_blanks(chat, await chat.window("parts", explain=True))
 """
 
 from collections.abc import Iterable
@@ -13,11 +15,12 @@ from contextstore.core.responses import Window
 PAGE = 500
 ERASED_TEXT = "[erased]"
 _SECOND_RESULT = ("replaced", "append")
-"""The state and reason of a result whose call got a newer one."""
+"""How a window's explanation labels a tool result that a newer result has replaced."""
 
 
 def blank_seqs(window: Window) -> list[int]:
-    """The blank messages of a window with an explanation, except those before one that has left."""
+    """Return the seqs of the blank messages and replaced tool results after the last message that
+    compaction removed. The window must be read with `explain=True`."""
     cut = _last_lost_seq(window)
     return [
         seq
@@ -29,14 +32,14 @@ def blank_seqs(window: Window) -> list[int]:
 
 
 def _last_lost_seq(window: Window) -> int:
-    """The newest message that has left a window with an explanation to make room; 0 if none has."""
+    """Return the seq of the newest message that compaction removed from the window, or 0."""
     lost = ("evicted", "recalled", "summarized", "unknown")
     return max((each["to_seq"] for each in window.explanation if each["state"] in lost), default=0)
 
 
 async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """The messages of a window in the format `parts`, and the blank ones in their positions.
-    Results that the window has dropped stay out. An erased question gets a note."""
+    """Return the messages of a `parts` window with the blank messages put back in order. Dropped
+    tool results stay out, and an erased question gets a placeholder."""
     blanks = [each for each in await read(chat, blank_seqs(window)) if each["role"] != "tool"]
     messages = []
     for message in with_notes(window):
@@ -47,8 +50,11 @@ async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 def with_notes(window: Window) -> list[JsonObject]:
-    """The messages of a window in the format `parts` with an explanation, and a user's note where
-    the model's question was erased or hidden. Claude and Gemini refuse such a window."""
+    """Return the window's messages, with a placeholder for each erased or hidden question.
+
+    Claude and Gemini reject an answer without a question. The window must be read in the format
+    `parts` with `explain=True`.
+    """
     erased = [
         each["from_seq"]
         for each in window.explanation
@@ -68,7 +74,7 @@ def with_notes(window: Window) -> list[JsonObject]:
 
 
 async def read(chat: AsyncContext, seqs: Iterable[int]) -> list[JsonObject]:
-    """Messages of the history, in order, with few requests. Erased ones are left out."""
+    """Read the messages with these seqs in order, a page at a time. Erased messages are skipped."""
     wanted = sorted(seqs)
     found: list[JsonObject] = []
     while wanted:

@@ -1,4 +1,4 @@
-"""Conversations in which other SDKs have written, for frameworks that keep their messages as parts.
+"""Lets a framework read messages that another SDK wrote, by way of the OpenAI format.
 
 messages = chat.window("parts").messages
 if are_foreign(messages, {"text", "tool_call", "tool_result"}):
@@ -13,7 +13,7 @@ from contextstore.core.responses import Window
 
 
 def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
-    """Whether another SDK wrote some of these messages. The framework's own parts have `types`."""
+    """Whether another SDK wrote any of the messages. `types` are this framework's part types."""
     return any(
         "source" in message or any(part["type"] not in types for part in message["parts"])
         for message in messages
@@ -31,7 +31,7 @@ def conversation(converted: Window, stored: Window) -> list[JsonObject]:
 
 
 def from_openai(message: JsonObject) -> JsonObject:
-    """A message of the format `openai` as a stored one."""
+    """Convert a message from the `openai` format to the store's `parts` format."""
     content = message.get("content") or []
     if message["role"] == "tool":
         if isinstance(content, list):
@@ -51,7 +51,7 @@ def _words(content: str | list[JsonObject] | None) -> list[str]:
 
 
 def to_call_part(call: JsonObject) -> JsonObject:
-    """The part for a call as OpenAI writes it."""
+    """Convert an OpenAI tool call to a stored `tool_call` part."""
     called = call.get("function") or call[call["type"]]
     arguments = called.get("arguments", called.get("input"))
     try:

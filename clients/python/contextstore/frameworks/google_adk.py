@@ -52,20 +52,21 @@ from contextstore.policies import Policy
 
 FORMAT = "gemini"
 EVENT = "adk_event"
-"""The member of a stored message with the event around its content."""
+"""The field of a stored message that holds the ADK event, without its content."""
 SNAPSHOT = "adk_state"
-"""The member of a stored message with the session's own state before its event."""
+"""The field of a stored message that holds a snapshot of the session state before its event."""
 RECALLED = "recalled"
-"""The `invocation_id` of the events that stand for blocks. They are not stored."""
+"""The `invocation_id` of events that carry text added by the store, such as a summary or recalled
+messages. These events are never stored."""
 ERASED = "erased-"
-"""Begins the id of an event that stands for an erased one. It is not stored."""
+"""The id prefix of the placeholder for an erased event. Placeholders are never stored."""
 FOREIGN = "seq-"
-"""Begins the id of an event that stands for another writer's message. Its seq follows."""
+"""The id prefix of an event made from a message that ADK did not write. The seq follows."""
 _SEEN = ("here", "shortened", "cleared", "partial")
 SNAPSHOT_EVENTS = 250
-"""Number of events between two snapshots."""
+"""Number of events between two snapshots of the session state."""
 SNAPSHOT_BYTES_MAX = 256 * 1024
-"""A larger state gets no snapshot, as the message has to fit its limit."""
+"""Maximum size of a state snapshot. A larger one is skipped to stay within the message limit."""
 PAGE = 500
 CACHE_LIFETIME_S = 300
 """The lifetime of Claude's cheapest prompt cache."""
@@ -155,6 +156,7 @@ class ContextStoreSessionService(BaseSessionService):
         session._storage_update_marker = str(last_seq)
         for shared in self._shared(app_name, user_id):
             session.state.update(await _read_state(shared))
+        # Seq 1 is the event that `create_session` wrote. It holds only the initial state.
         gone = {1, *erased}
         kept = {seq: each for seq, each in events.items() if not (seq in gone or _is_in(left, seq))}
         shown = _with_erased(kept, erased)
@@ -186,13 +188,13 @@ class ContextStoreSessionService(BaseSessionService):
         return {name.removeprefix(State.USER_PREFIX): value for name, value in state.items()}
 
     async def append_event(self, session: Session, event: Event) -> Event:
-        """Append an event, once for each id. Raises `StaleSessionError` if the session has events
-        that this copy of it does not know."""
+        """Append an event, unless its id is already stored. Raises `StaleSessionError` if the store
+        has newer events than this `Session` object."""
         return (await self.append_events(session, [event]))[0]
 
     async def append_events(self, session: Session, events: list[Event]) -> list[Event]:
-        """Append events, all or none, as `append_event` does. With a budget, `session.events` then
-        loses those that have left the window, so the budget also holds inside a run."""
+        """Append events atomically. Events that leave the window are then removed from
+        `session.events`, so that the budget also holds during a run."""
         new = [event for event in events if not event.partial]
         if not new:
             return events
@@ -205,6 +207,7 @@ class ContextStoreSessionService(BaseSessionService):
         if not last_seq:
             raise SessionNotFoundError(f"Session {session.id} does not exist.")
         messages = [_to_message(event) for event in new]
+        # A periodic snapshot spares readers from replaying every change of the state.
         if (
             if_seq is not None
             and (if_seq + len(new)) // SNAPSHOT_EVENTS > if_seq // SNAPSHOT_EVENTS
@@ -269,7 +272,7 @@ class ContextStoreSessionService(BaseSessionService):
         return metadata_for(self._metadata, session.user_id) | names
 
     def _shared(self, app_name: str, user_id: str) -> tuple[AsyncContext, AsyncContext]:
-        """The contexts with the state of an app and of its user."""
+        """Return the two contexts that hold the app's state and the user's state."""
         app, user = _id("app", app_name), _id("user", app_name, user_id)
         return self._store.context(app), self._store.context(user)
 
@@ -390,23 +393,24 @@ def _drop_stale_thinking(request: LlmRequest, session: Session, window: Window) 
 
 
 def _state_changes(event: Event, prefix: str) -> dict[str, Any]:
-    """A patch of metadata. In a list, a value replaces the old one. Objects would be merged, and
-    lose None."""
+    """Return the event's changes to the state keys with `prefix`, as a metadata patch. Each value
+    is wrapped in a list, because a merge patch would merge objects and drop None."""
     changes = event.actions.state_delta.items()
     return {name: [value] for name, value in changes if name.startswith(prefix)}
 
 
 def _id(kind: str, *names: str) -> str:
-    """The id of a context. Names may have any characters, ids may not."""
+    """Build a context id from a hash of the names, which may have characters that ids forbid."""
     digest = blake2b(digest_size=16)
     for name in names:
+        # The length keeps ("ab", "c") distinct from ("a", "bc").
         digest.update(f"{len(name)}:{name}".encode())
     return f"adk-{kind}:{digest.hexdigest()}"
 
 
 def _left_in(window: Window) -> list[tuple[int, int]]:
-    """The ranges of seqs that a session does not have. It keeps recent events without content, as
-    ADK needs them, for instance for a rewind."""
+    """Return the seq ranges to leave out of a session because they are not in the window. Recent
+    events without content stay, since ADK needs them, for example for a rewind."""
     blanks = set(blank_seqs(window))
     return [
         (each["from_seq"], each["to_seq"])
@@ -416,8 +420,8 @@ def _left_in(window: Window) -> list[tuple[int, int]]:
 
 
 def _with_erased(events: dict[int, list[Event]], erased: list[int]) -> list[Event]:
-    """The events, with a note as a user's event where the model speaks after an erased one. Gemini
-    refuses a call without a question."""
+    """Return the events in order, with a placeholder user event wherever the model speaks after an
+    erased event. Gemini rejects a tool call without a question."""
     found, is_missing = [], False
     for seq in sorted([*events, *erased]):
         if seq not in events:
@@ -453,18 +457,18 @@ def _shortened(events: list[Event], window: Window) -> list[Event]:
 
 
 def _event_ids(message: dict[str, Any]) -> list[str]:
-    """The ids that the event of a window's message may have."""
+    """Return the ids under which a message of the window may appear as an ADK event."""
     return [id for id in (message.get("id"), message["seq"] and f"{FOREIGN}{message['seq']}") if id]
 
 
 def _has_plain_results(message: dict[str, Any]) -> bool:
-    """Whether all its parts are results without files."""
+    """Whether all parts of the message are tool results without files."""
     return all(isinstance(part.get("output"), str | dict) for part in message["parts"])
 
 
 def _with_blocks(events: list[Event], window: Window) -> list[Event]:
-    """The events, with each summary, block of recalled messages and list of identifiers as a user's
-    event before the message that follows it."""
+    """Insert the window's summaries, recalled messages and lists of identifiers among the events,
+    as user events in the same positions."""
     blocks: dict[str, list[str]] = {}
     texts: list[str] = []
     ids = {event.id for event in events}
@@ -514,25 +518,25 @@ def _is_in(ranges: list[tuple[int, int]], seq: int) -> bool:
 
 
 def _is_said(event: Event) -> bool:
-    """Whether an event has something for a model."""
+    """Whether an event has any content other than blank text."""
     parts = event.content.parts if event.content else None
     return any(part.text is None or part.text.strip() for part in parts or ())
 
 
 class _Stored(NamedTuple):
     events: dict[int, list[Event]]
-    """By their seq, in order. Only a message of another SDK can be several."""
+    """The events by seq, in order. Only a message of another SDK can become several events."""
     state: dict[str, Any]
-    """The session's own."""
+    """The session's state, without the keys that belong to the app or the user."""
     erased: list[int]
-    """The seqs of the erased and the hidden events. The state has the changes of the latter."""
+    """The seqs of erased and hidden events. Hidden events still contribute to the state."""
     last_seq: int
-    """Its message may be erased, or on another branch."""
+    """The context's last seq. That message may be erased, or on another branch."""
 
 
 async def _read(chat: AsyncContext, skipped: list[tuple[int, int]]) -> _Stored:
-    """The active branch. Ranges of seqs in `skipped` are read only as far as the state needs them:
-    back to the newest snapshot."""
+    """Read a session's events and state from the active branch. The seq ranges in `skipped` are
+    read only back to the newest snapshot, to rebuild the state."""
     erased: list[int] = []
     messages: defaultdict[int, list[dict[str, Any]]] = defaultdict(list)
     snapshot_seq = last_seq = 0
@@ -559,7 +563,8 @@ async def _read(chat: AsyncContext, skipped: list[tuple[int, int]]) -> _Stored:
 
 
 def _to_message(event: Event) -> dict[str, Any]:
-    """The event as a message of Gemini. Without content it is blank, and no model gets it."""
+    """Convert an event to a Gemini message. An event without content becomes a blank message, which
+    never reaches a model."""
     body = event.model_dump(mode="json", by_alias=True, exclude_none=True)
     content = body.pop("content", None) or {}
     message = {
@@ -574,7 +579,7 @@ def _to_message(event: Event) -> dict[str, Any]:
 
 
 def _metadata(event: Event) -> dict[str, Any]:
-    """Mark the results with which ADK reports a rejected call or a loaded skill."""
+    """Return metadata that tells compaction about an event's rejected calls and loaded skills."""
     denied, skills = [], []
     for result in event.get_function_responses():
         response = result.response or {}
@@ -587,8 +592,8 @@ def _metadata(event: Event) -> dict[str, Any]:
 
 
 def _to_events(messages: Mapping[int, list[dict[str, Any]]]) -> dict[int, list[Event]]:
-    """The events by their seq. Another writer's answers and results count as those of the agent
-    that spoke last, and have the time of the event before them."""
+    """Convert stored messages to events, by seq. Answers and tool results that ADK did not write
+    are attributed to the agent that spoke last, with the time of the previous event."""
     events: dict[int, list[Event]] = {}
     agent, timestamp = "assistant", 0.0
     for seq, same in sorted(messages.items()):
@@ -630,7 +635,7 @@ def _to_session(info: ContextInfo) -> Session:
 
 
 async def _read_state(context: AsyncContext) -> dict[str, Any]:
-    """The state of a user or an app. Its keys have their prefix, unlike the other metadata."""
+    """Read the state of a user or an app: the metadata keys that start with `user:` or `app:`."""
     try:
         info = await context.info()
     except NotFound:

@@ -49,17 +49,17 @@ from contextstore.policies import Policy
 from contextstore.store import PAGE, Context, Store
 
 AGAIN = "~again~"
-"""Joins the id of a message and a random key. LangChain's ids may repeat; the store's may not."""
+"""Separates a message id from a random suffix. LangChain's ids may repeat; the store's may not."""
 OWN_FIELD = "langgraph"
 """The field of a message's metadata that holds `{"digest": …}`, the digest of the conversation up
 to the message. It is an object, because the console shows scalar fields under each message."""
 ERASED = "erased_digest"
-"""The field of a note's `response_metadata` with the digest of the erased message that it replaces.
-So the conversation stays on its branch."""
+"""The `response_metadata` field in which a placeholder keeps the digest of the erased message that
+it replaces, so that the conversation still matches its stored branch."""
 BATCH_BYTES = 2 << 20
-"""Size after which a batch ends. With one more message it is within the server's default limit."""
+"""Size at which a batch is closed. One more message still fits the server's default limit."""
 TRIES_MAX = 10
-"""Maximum number of attempts while other runs of the thread append."""
+"""Maximum attempts to read the window while other runs append to the same thread."""
 
 
 class ContextStoreWindow(AgentMiddleware):
@@ -128,8 +128,8 @@ class ContextStoreWindow(AgentMiddleware):
         self._store.context(str(thread_id)).delete(purge=True)
 
     def before_agent(self, state: AgentState, runtime: Any) -> dict[str, Any] | None:
-        """Put notes in place of the state's erased messages. Tools and other middleware read the
-        state, and may send it to a model for a summary."""
+        """Replace erased messages in the graph's state with placeholders. Tools and other
+        middleware read the state, and may send it to a model for a summary."""
         erased = _erased_ids(self._store, _thread_id())
         notes = [
             _note_for(each)
@@ -272,7 +272,7 @@ def _output_tools(response_format: Any) -> list[JsonObject]:
 
 
 def _erased_ids(store: Store, thread_id: str) -> set[str]:
-    """The graph's ids of the erased messages of the active branch."""
+    """Return the LangChain ids of the erased messages on the active branch."""
     chat = store.context(thread_id)
     try:
         # Unlike `chat.window`, a GET leaves the settings of the last call in place.
@@ -289,7 +289,8 @@ def _erased_ids(store: Store, thread_id: str) -> set[str]:
 
 
 def _note_for(message: BaseMessage) -> BaseMessage:
-    """A message without its content. Calls and results still match."""
+    """Return the placeholder for an erased message. It keeps the tool call ids, so that calls and
+    results still match."""
     blank: JsonObject = {"content": ERASED_TEXT, "additional_kwargs": {}}
     blank["response_metadata"] = {ERASED: _digest(_json_of(message)["data"])}
     if isinstance(message, AIMessage):
@@ -335,7 +336,7 @@ def _save(
 
 
 def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[JsonObject]:
-    """The messages as they are appended, each with its digest."""
+    """Convert messages to JSON for an append, each with a digest of the conversation up to it."""
     stored, ids, digest = [], set(), blake2b(digest_size=16)
     calls: dict[str, JsonObject] = {}
     for message in messages:
@@ -398,7 +399,7 @@ def _digest(data: JsonObject) -> str:
 
 
 def _digest_in(message: Mapping[str, Any]) -> str:
-    """The digest in a message's metadata; empty for a message of another writer."""
+    """Return the conversation digest in a message's metadata, or "" if another client wrote it."""
     own = message["metadata"].get(OWN_FIELD)
     return str(own.get("digest")) if isinstance(own, dict) else ""
 
@@ -411,9 +412,13 @@ def _with_new_id(message: JsonObject) -> JsonObject:
 def _longest_prefix(
     chat: Context, lengths: Mapping[str, int]
 ) -> tuple[int, int, dict[tuple[int, str], int]]:
-    """The seq at which the longest stored beginning of a conversation ends, its length, and the
-    seqs of newer tombstones by their parent and id. `lengths` has those of all beginnings, by their
-    digests. A message is newer than its parent, so the newest match is the longest."""
+    """Find the longest prefix of a conversation that is already stored.
+
+    `lengths` maps the digest of each prefix to its number of messages. Returns the prefix's last
+    seq, its length, and the seqs of newer erased messages by parent and id.
+    """
+    # A message is newer than its parent, so the newest match is the longest. Usually that is the
+    # last message, so the first page has only one.
     before, limit = None, 1
     erased: dict[tuple[int, str], int] = {}
     while True:
@@ -432,7 +437,7 @@ def _longest_prefix(
 def _batches(
     messages: Sequence[JsonObject], erased_ids: Container[str]
 ) -> Iterator[list[JsonObject] | str]:
-    """Batches to append, and between them the ids of the erased messages."""
+    """Yield the messages in batches to append. For an erased message, yield only its id."""
     batch: list[JsonObject] = []
     size = 0
     for message in messages:
@@ -450,7 +455,7 @@ def _batches(
 
 
 def _branch(window: Window) -> list[int]:
-    """The seqs of the branch of a window with an explanation."""
+    """Return all seqs on the window's branch. The window must be read with `explain=True`."""
     return _seqs(each for each in window.explanation if each["state"] != "other_branch")
 
 
@@ -477,7 +482,8 @@ def _sent_fields(message: BaseMessage) -> JsonObject:
 def _with_system(
     window: Window, messages: list[BaseMessage], system: SystemMessage | None
 ) -> list[BaseMessage]:
-    """Give the window's instructions the other fields of the call's system message."""
+    """Return the messages with the call's system message first. If the window already begins with
+    the instructions, its version of their content is used."""
     if system is None:
         return messages
     # The window lacks blank instructions, and those that another run has changed since its version.

@@ -46,25 +46,28 @@ from contextstore.policies import Policy
 from contextstore.store import Context, Store
 
 MARK = {"langgraph": "checkpoints", "memory": False}
-"""Metadata of each context with checkpoints. Other chats recall nothing from it."""
+"""The metadata that marks a context as checkpoint storage, and keeps other chats from recalling
+it."""
 THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
-"""The part of a thread's id that can begin the id of a context."""
+"""Matches the leading characters of a thread id that are valid in a context id."""
 FIRST_PAGE = 10
-"""Number of records that a search reads first. A record may have a megabyte."""
+"""Size of the first page when looking for a checkpoint. It is small, as a record can be a
+megabyte."""
 PAGE_MAX = 500
-"""Each further page is four times as long, up to this number of records."""
+"""Maximum number of records in a page. Each page is four times as large as the one before."""
 THREADS_MAX = 10_000
-"""Number of threads whose large values a checkpointer remembers, so that it sends each once."""
+"""Maximum number of threads for which a checkpointer remembers the large values already stored."""
 RECORD = "data-langgraph"
 VALUE = "data-langgraph-value"
-"""The types of the parts with a record and with a large value."""
+"""The part types: `RECORD` for a checkpoint or a task's writes, `VALUE` for a large value."""
 _OF_FORKS = {"forked_from", "forked_at_seq"}
-"""Fields that are not copied: the checkpoints of a fork are no forks themselves."""
+"""Metadata fields that describe a fork. They are not copied to the contexts with its
+checkpoints."""
 
 Record: TypeAlias = dict[str, Any]
 Packed: TypeAlias = list[Any]
-"""The serializer's name of a type, the value, compressed, in base64, and the position and the id of
-each large value that was cut out of it."""
+"""A serialized value as `[type name, compressed data in base64, cuts]`. Each cut is the position
+and id of a large value that is stored separately."""
 Unpack: TypeAlias = Callable[[Packed], Any]
 
 
@@ -179,8 +182,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def get_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
-        """The writes of the ancestors, back to each channel's snapshot. The inherited method would
-        search for each ancestor again."""
+        """Return the writes of a checkpoint's ancestors, back to each channel's snapshot. This
+        takes one pass, whereas the inherited method searches again for each ancestor."""
         histories: dict[str, DeltaChannelHistory] = {name: {"writes": []} for name in channels}
         unseeded, unpack = set(channels), self._reader(_location(config)[0])
         lineage = self._lineage(*_location(config), get_checkpoint_id(config), PAGE_MAX)
@@ -245,7 +248,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _add(
         self, config: RunnableConfig, context: Context, values: Mapping[str, bytes], record: Record
     ) -> None:
-        """Append a record, after its large values."""
+        """Append a checkpoint or a task's writes, after the large values that the record refers
+        to."""
         thread_id, namespace = _location(config)
         try:
             self._add_values(thread_id, values)
@@ -258,7 +262,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
             self._append_record(self._configured(config, namespace), record)
 
     def _add_values(self, thread_id: str, values: Mapping[str, bytes]) -> None:
-        """Append the large values that the thread lacks. Its root namespace has those of all."""
+        """Append the large values that are not stored yet to the thread's root namespace."""
         root, known = self._context(thread_id, ""), self._known(thread_id)
         for id, value in values.items():
             with known.lock:  # LangGraph saves a checkpoint and its writes at the same time.
@@ -283,10 +287,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
         except Conflict as error:
             if error.code != "idempotency_conflict":
                 raise
+            # Only the first record of a checkpoint has an id, which tells readers where to stop.
             self._append(context, message)
 
     def _append(self, context: Context, message: Record) -> None:
-        """Raises `NotFound` where an ordinary append would create the context."""
+        """Append a message. Raises `NotFound` instead of creating a missing context."""
         self._store._run(context._calls.append([message], create=False))
 
     def _create(self, config: RunnableConfig, namespace: str) -> None:
@@ -304,8 +309,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 known.value_ids.clear()
 
     def _create_thread(self, config: RunnableConfig) -> None:
-        """Create the context for the thread's messages, unless it exists. So an erasure finds it
-        also if only the checkpointer has the user's metadata."""
+        """Create the context for the thread's messages, unless it exists. An erasure can then find
+        it even if only the checkpointer was given the user's metadata."""
         thread = self._store.context(str(_location(config)[0]))
         with suppress(InvalidRequest):  # No context can have the id of this thread.
             try:
@@ -315,8 +320,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 self._store.context(thread.id, metadata=given).update(retention=self._retention)
 
     def _copy_metadata(self, thread_id: str) -> None:
-        """Give the thread's checkpoints the fields by which an erasure can find its context. The
-        app or the middleware may set them after the first checkpoint."""
+        """Copy the metadata of the thread's context to its checkpoint contexts, so that erasing a
+        user finds both. The app may set that metadata after the first checkpoint."""
         known = self._known(thread_id)
         if known.own_fields is None:
             return
@@ -338,7 +343,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 known.copied = fields
 
     def _locations(self, config: RunnableConfig | None) -> Sequence[tuple[str, str]]:
-        """The threads and namespaces that a configuration of `list` selects."""
+        """Return the (thread id, namespace) pairs that `list` must search for this config."""
         if config is not None and config["configurable"].get("checkpoint_ns") is not None:
             return [_location(config)]
         prefix = "" if config is None else _prefix(_location(config)[0])
@@ -349,8 +354,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _lineage(
         self, thread_id: str, namespace: str, wanted: str | None, first_page: int
     ) -> Iterator["_Saved"]:
-        """The checkpoint `wanted`, or else the latest, and then its ancestors. LangGraph saves a
-        parent before its child."""
+        """Yield the checkpoint `wanted` (by default the latest), and then its ancestors. One pass
+        is enough, because LangGraph saves a parent before its child."""
         for saved in self._checkpoints(thread_id, namespace, first_page):
             if not wanted or wanted == saved.record["id"]:
                 yield saved
@@ -393,7 +398,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
         return self._store.context(_prefix(thread_id) + _digest(namespace))
 
     def _configured(self, config: RunnableConfig, namespace: str) -> Context:
-        """As `_context`, with the settings that an append gives it."""
+        """Return a namespace's context with the checkpointer's policy, metadata and retention."""
         return self._store.context(
             self._context(_location(config)[0], namespace).id,
             policy=self._policy,
@@ -406,7 +411,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
         return metadata_for(self._metadata, config) | MARK | location
 
     def _packed(self, value: Any, values: dict[str, bytes]) -> Packed:
-        """Adds the large values that it cuts out to `values`, by their ids."""
+        """Serialize and compress a value. Large values inside it are moved to `values`, by id."""
         kind, data = self.serde.dumps_typed(value)
         rest, cuts = large_values.cut_out(data) if kind == "msgpack" else (data, [])
         places = []
@@ -417,7 +422,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
         return [kind, b64encode(zlib.compress(rest)).decode(), places]
 
     def _reader(self, thread_id: str) -> Unpack:
-        """A function that undoes `_packed`, and reads each large value once."""
+        """Return a function that deserializes stored values, fetching each large value once."""
         root, known = self._context(thread_id, ""), self._known(thread_id)
 
         @cache
@@ -437,20 +442,20 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
 @dataclass(slots=True)
 class _Thread:
-    """What the checkpointer knows of a thread."""
+    """The checkpointer's cached state for one LangGraph thread."""
 
     value_ids: set[str] = field(default_factory=set)
-    """The large values that it has."""
+    """The ids of the large values that are already stored."""
     own_fields: set[str] | None = None
-    """The fields of the checkpointer's own metadata; None before a run's first checkpoint."""
+    """The metadata keys that the checkpointer sets itself; None before a run's first checkpoint."""
     copied: dict[str, Any] = field(default_factory=dict)
-    """The fields of the thread's context that all its checkpoints have."""
+    """The metadata last copied from the thread's context to its checkpoint contexts."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
 
 @dataclass(slots=True)
 class _Saved:
-    """The records of one checkpoint that a reader has met."""
+    """A checkpoint and the writes of its tasks, collected while reading the history backwards."""
 
     record: Record = field(default_factory=dict)
     tasks: list[Record] = field(default_factory=list)
@@ -458,8 +463,8 @@ class _Saved:
     is_complete: bool = False
 
     def pending_writes(self) -> list[tuple[str, str, Packed]]:
-        """Task, channel and value, in LangGraph's order. Of a task's writes with one number the
-        first counts, but of special ones such as errors, which have negative numbers, the last."""
+        """Return the writes as (task, channel, value), in LangGraph's order. If a task repeats a
+        write index, the first write wins. For negative indexes, such as errors, the last wins."""
         found: dict[tuple[str, int], tuple[Any, tuple[str, str, Packed]]] = {}
         for each in reversed(self.tasks):
             task = each["task"]
@@ -485,8 +490,9 @@ def _newest_first(context: Context, limit: int) -> Iterator[dict[str, Any]]:
 
 
 def _prefix(thread_id: str) -> str:
-    """The beginning of the ids of a thread's contexts. Some apps name threads by UUID objects.
-    The server leaves ids with `~langgraph:` out of its lists of chats."""
+    """Return the id prefix of a thread's checkpoint contexts. The server leaves ids with
+    `~langgraph:` out of its lists of chats."""
+    # Some apps pass a UUID object as the thread id.
     start = THREAD_ID_START.findall(str(thread_id))[0]
     return f"{start}~langgraph:{_digest(str(thread_id))}:"
 

@@ -20,8 +20,8 @@ _DATA_URL = re.compile(rb"data:[ -+\--~]{0,200},")
 
 
 def cut_out(data: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
-    """MessagePack without its long strings and bytes, and each of those with its position in the
-    rest. Other data, such as encrypted data, stays whole."""
+    """Remove long strings and byte strings from MessagePack data. Returns the remainder, and each
+    removed value with its position in it. Other data, such as encrypted data, stays whole."""
     rest, cuts, end = bytearray(), [], 0
     with suppress(ValueError):
         for value in _large_values(_decoded(data)) if len(data) >= LARGE_BYTES_MIN else ():
@@ -33,7 +33,7 @@ def cut_out(data: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
 
 
 def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
-    """Undo `cut_out`."""
+    """Reinsert the values that `cut_out` removed, and return the original data."""
     pieces, end = [], 0
     for position, value in cuts:
         pieces += [rest[end:position], value]
@@ -42,8 +42,8 @@ def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
 
 
 def to_json(value: bytes) -> dict[str, str]:
-    """A large value for a message. Base64 stays as it is, so a node stores the same file as for
-    the message that has the picture."""
+    """Encode a large value for storage in a message. Base64 is left uncompressed, so that the node
+    stores the same file as for the chat message with that picture."""
     header = _DATA_URL.match(value)
     content = value[header.end() if header else 0 :]
     with suppress(ValueError):
@@ -53,14 +53,14 @@ def to_json(value: bytes) -> dict[str, str]:
 
 
 def from_json(stored: dict[str, str]) -> bytes:
-    """Undo `to_json`."""
+    """Decode a large value that `to_json` encoded."""
     if "text" in stored:
         return stored["text"].encode()
     return zlib.decompress(b64decode(stored["zlib"]))
 
 
 def _decoded(data: bytes) -> Any:
-    """LangGraph writes an object as an extension whose content is MessagePack too."""
+    """Decode MessagePack, including the extension types in which LangGraph nests objects."""
     return ormsgpack.unpackb(
         data, ext_hook=lambda _, inner: _decoded(inner), option=ormsgpack.OPT_NON_STR_KEYS
     )

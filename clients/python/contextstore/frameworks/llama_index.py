@@ -184,7 +184,8 @@ def _read_window(chat: Context) -> list[ChatMessage]:
 
 
 def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
-    """Recalled blocks and the list of identifiers belong to a window, not to the history."""
+    """Drop the messages that the store added to the window, such as recalled messages and the list
+    of identifiers. They must not be written back to the history."""
     return [
         each
         for each in messages
@@ -193,7 +194,7 @@ def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
 
 
 def _stored(message: ChatMessage) -> dict[str, Any]:
-    """The message with parts that the server, and every other SDK, understands."""
+    """Convert a LlamaIndex message to the store's format, which other SDKs can also read."""
     others = dict(message.additional_kwargs)
     call_id = others.pop("tool_call_id", None)
     usage = others.pop(USAGE, None)
@@ -204,7 +205,8 @@ def _stored(message: ChatMessage) -> dict[str, Any]:
     else:
         parts = [_to_part(each) for each in message.blocks]
         if not any(isinstance(each, ToolCallBlock) for each in message.blocks):
-            # Some models' packages have the calls only there, as OpenAI writes them.
+            # Some model integrations put tool calls only in `additional_kwargs`, in OpenAI's
+            # format.
             parts += map(to_call_part, json.loads(encode(others.pop("tool_calls", None) or [])))
     kept = json.loads(encode(others))
     metadata = {KEPT: kept} if kept else {}
@@ -231,7 +233,7 @@ def _to_part(block: Any) -> dict[str, Any]:
 
 
 def _message_in(message: dict[str, Any]) -> ChatMessage:
-    """LlamaIndex's message from a stored one."""
+    """Convert a stored message to a LlamaIndex message."""
     others = dict(message["metadata"].get(KEPT, {}))
     blocks: list[Any] = []
     for part in message["parts"]:

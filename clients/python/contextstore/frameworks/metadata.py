@@ -1,13 +1,13 @@
-"""The metadata of an adapter that serves the conversations of many users."""
+"""The `metadata` argument of adapters that serve many users: a fixed mapping, or a function."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
 T = TypeVar("T")
 Metadata: TypeAlias = Mapping[str, Any] | Callable[[T], Mapping[str, Any]] | None
-"""The metadata of all conversations, or a function that returns that of one."""
+"""Fixed metadata for all conversations, or a function that returns a conversation's metadata."""
 
 
 def metadata_for(metadata: Metadata[T], conversation: T) -> dict[str, Any]:
-    """The metadata of one conversation."""
+    """Return a conversation's metadata, calling `metadata` if it is a function."""
     return dict(metadata(conversation) if callable(metadata) else metadata or {})

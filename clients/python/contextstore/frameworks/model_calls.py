@@ -20,7 +20,7 @@ ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
 class _Calls(Generic[ContextT]):
-    """What `CalledContext` and `AsyncCalledContext` can do without a request."""
+    """Remembers the settings of the latest model call, for both the sync and the async client."""
 
     def __init__(self, open: Callable[..., ContextT], settings: JsonObject) -> None:
         self._open: Callable[..., ContextT] = partial(open, **settings)
@@ -31,15 +31,18 @@ class _Calls(Generic[ContextT]):
         self._call: JsonObject = {}
 
     def for_call(self, model: str | None, instructions: Any, tools: Any) -> ContextT:
-        """Return the context with the settings of a call, and remember them. It is the same object
-        as long as they stay the same. Use "" and [] for none, so that a policy's do not count."""
+        """Return the context configured for a model call, and remember it as the latest.
+
+        Unchanged settings return the same object. Pass "" and [] for no instructions and no tools,
+        so that the policy's are not counted instead.
+        """
         call = {"model": self._model or model, "instructions": instructions, "tools": tools}
         if self._latest is None or call != self._call:
             self._latest, self._call = self._open(**call), call
         return self._latest
 
     def _resume(self, window: JsonObject) -> ContextT:
-        """Take the settings from the window as the last call left it."""
+        """Recover the previous call's model, instructions and tools from the stored window."""
         if self._latest is None:  # A call may have begun while the window was read.
             instructions, tools = window.get("instructions", ""), window.get("tools", [])
             if instructions or tools:
@@ -76,13 +79,14 @@ class AsyncCalledContext(_Calls[AsyncContext]):
 
 
 class CalledContext(_Calls[Context]):
-    """The same as `AsyncCalledContext`, for the synchronous client."""
+    """A context with the settings of the latest model call, for the synchronous client.
+    `AsyncCalledContext` explains why they are kept."""
 
     def __init__(self, store: Store, id: str, **settings: Any) -> None:
         super().__init__(partial(store.context, id), settings)
 
     def latest(self) -> Context:
-        """See `AsyncCalledContext.latest`."""
+        """Return the context with the latest model call's settings, asking the server if needed."""
         if self._latest is not None:
             return self._latest
         try:
@@ -105,6 +109,6 @@ def stale_seqs(window: Window) -> set[int]:
 
 
 def needs_claude_breakpoints(window: Window) -> bool:
-    """Whether the model caches only up to Anthropic's cache breakpoints. The window must have an
-    explanation."""
+    """Whether the model needs Anthropic's breakpoints for prompt caching. The window must be read
+    with `explain=True`."""
     return window.body.get("cache_breakpoints") == "anthropic"

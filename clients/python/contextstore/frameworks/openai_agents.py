@@ -46,15 +46,15 @@ from contextstore.policies import Policy
 FORMAT = "openai-responses"
 PAGE = 500
 NO_ID = "__fake_id__"
-"""The id that the SDK gives all items of models other than OpenAI's Responses."""
+"""The placeholder id that the SDK gives to items that do not come from OpenAI's Responses API."""
 AGAIN = "~again~"
-"""Joins the id of an item and a random key. Ids of items may repeat; those of messages may not."""
+"""Separates an item id from a random suffix. The SDK's ids may repeat; the store's may not."""
 PLAIN_MEMBERS = ("type", "role", "content", "phase")
-"""The SDK's converter for Chat Completions refuses a simple message with any other member."""
+"""The only fields that the SDK's Chat Completions converter accepts in a simple message."""
 BREAKPOINT = "prompt_cache_breakpoint"
 """The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
 DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
-"""The metadata that the session adds to items. The SDK never gets it back."""
+"""Metadata that marks rejected calls and user-written text. It is removed when items are read."""
 
 Run: TypeAlias = RunContextWrapper[Any] | None
 """The run that uses the session. The SDK passes it only if all four methods take a `wrapper`."""
@@ -110,11 +110,11 @@ class ContextStoreSession:
         self._window: Window | None = None
         """The window of the latest call of the model."""
         self._requests_seen: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
-        """For each run, the number of its requests at the time of its last read or write."""
+        """For each run, how many model requests it had made when it last used the session."""
 
     async def get_items(self, limit: int | None = None, *, wrapper: Run = None) -> list[Any]:
-        """The items for the model; with a `limit`, the newest ones, in order. A negative limit is
-        none, as in `SQLiteSession`."""
+        """Return the window's items or, with a `limit`, the newest items in order. A negative limit
+        means no limit, as in `SQLiteSession`."""
         if wrapper is not None and wrapper not in self._requests_seen:
             self._new_usage(wrapper)
         if limit is None and self.session_settings is not None:
@@ -149,7 +149,8 @@ class ContextStoreSession:
         ids = [item.get("id") for item in items]
         taken = {NO_ID, *(id for index, id in enumerate(ids) if id and id in ids[:index])}
         while True:
-            # The store takes known ids for a retry, and only the old seq shows that.
+            # The store treats an append with known ids as a retry. The only sign of that is a seq
+            # that has not advanced.
             new = {id for id in ids if id} - taken
             last_seq = (await self._chat.page(limit=1)).last_seq if new else 0
             stored = [
@@ -216,7 +217,8 @@ class ContextStoreSession:
         return fitted
 
     async def _marked(self, items: list[Any], run: Run) -> list[Any]:
-        """Return the items, with metadata on those that have a person's words in another role."""
+        """Add metadata to the items that carry a user's words under another role: rejections of
+        tool calls, and the history that a handoff has nested in one message."""
         calls = _calls_in(items)
         outputs = (item for item in items if "output" in item and "call_id" in item)
         if run is not None and any(item["call_id"] not in calls for item in outputs):
@@ -242,7 +244,7 @@ class ContextStoreSession:
         return new[0] if new else None
 
     async def _in_window(self, chat: AsyncContext, window: Window, given: list[Any]) -> list[Any]:
-        """Return the input of a call as the window has it."""
+        """Apply the window's removals, changes and summaries to the input of a model call."""
         if not any(_is_rewritten(each) or is_compressed(each) for each in window.explanation):
             return given
         items = await self._shown(chat, window)
@@ -259,7 +261,7 @@ class ContextStoreSession:
         return list(_kept(given, items))
 
     async def _shown(self, chat: AsyncContext, window: Window) -> list[Any]:
-        """The items of a window with an explanation."""
+        """Convert a window, read with `explain=True`, to the SDK's items."""
         if not _are_originals(window):
             if _suits_a_chat_model(window):
                 originals = await self._by_seq(
@@ -278,11 +280,12 @@ class ContextStoreSession:
         return items + await self._items(seqs)
 
     async def _items(self, seqs: Iterable[int]) -> list[Any]:
-        """The items of these messages as they came."""
+        """Read the messages with these seqs as SDK items, unchanged by compaction."""
         return [item for items in (await self._by_seq(seqs)).values() for item in items]
 
     async def _by_seq(self, seqs: Iterable[int]) -> dict[int, list[Any]]:
-        """The same items by sequence number. Another SDK's message may be several items."""
+        """Read messages as SDK items, grouped by seq. Another SDK's message may be several
+        items."""
         items: defaultdict[int, list[Any]] = defaultdict(list)
         wanted = sorted(set(seqs))
         while wanted:
@@ -388,7 +391,8 @@ _CHANGED = ("shortened", "cleared", "partial", "skipped")
 
 
 def _is_rewritten(explained: Mapping[str, Any]) -> bool:
-    """Whether the policy or an erasure has removed or changed a range of an explanation."""
+    """Whether compaction or an erasure removed or changed the messages in this range of a window's
+    explanation."""
     return _is_erasure(explained) or explained["state"] not in (
         "here",
         "blank",
@@ -402,8 +406,9 @@ def _is_erasure(explained: Mapping[str, Any]) -> bool:
 
 
 def _are_originals(window: Window) -> bool:
-    """Whether the window has only summaries, and items as they came. The server's conversion drops
-    what OpenAI does not know, such as the signatures of other providers."""
+    """Whether the window has only summaries and unchanged items, so that the originals can be sent.
+    The server's conversion would drop what OpenAI does not know, such as other providers'
+    signatures."""
     if any(each["state"] in _CHANGED or _is_erasure(each) for each in window.explanation):
         return False
     if len(with_notes(window)) > len(window.messages):  # A question is hidden.
@@ -439,7 +444,8 @@ def _is_text(message: Mapping[str, Any]) -> bool:
 
 
 def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
-    """The summaries, blocks and identifiers of a window as items, each with the seq before it."""
+    """Return the window's summaries, recalled messages and lists of identifiers as SDK items, each
+    with the seq of the message before it."""
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
@@ -509,7 +515,8 @@ def _blocks(parts: list[Any], text_type: str) -> list[Any]:
 
 
 def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:
-    """An item with its own id, and without what the store or another writer has added."""
+    """Restore an item's original id, and remove the fields that the store or other clients
+    added."""
     if item.get("metadata") in (DENIED, FROM_USER):
         item = {name: value for name, value in item.items() if name != "metadata"}
     if item.get("role") == "assistant":
@@ -523,7 +530,7 @@ def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:
 
 
 def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
-    """What an item has in common with its form in a window."""
+    """Return a key for matching an input item with its counterpart in the window."""
     if "role" not in item:
         return item.get("type"), item.get("call_id") or item.get("id"), str(item.get("summary"))
     content = item.get("content") or ""
@@ -533,8 +540,8 @@ def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
-    """The items of an input that the app has changed, without those that have left the window. The
-    app's own messages stay, as the store may never have had them."""
+    """Filter an input that the app has edited, dropping the items that have left the window. The
+    app's own messages stay, because they may never have been stored."""
     shown = {_key(item): item for item in items}
     ids = {item.get("id") for item in items}
     for item in given:
@@ -548,7 +555,8 @@ def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
 
 
 def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
-    """A call or result of the input, with the result or arguments that the window has."""
+    """Return the tool call or result `own` with the arguments or output of `shown`, its counterpart
+    in the window."""
     if own.get("id", NO_ID) != NO_ID and "id" not in shown:
         return dict(shown)  # Its reasoning has left the window, so OpenAI would reject the id.
     return {**own, **{name: shown[name] for name in ("output", "arguments") if name in shown}}

@@ -47,12 +47,13 @@ from contextstore.frameworks.model_calls import (
 from contextstore.policies import Policy
 
 OUTLINE = "data-pydantic-ai"
-"""The type of the part with the outline. It costs no tokens. The outline is its `providerOptions`,
-which keeps the agent's instructions from pages that read the format `ai-sdk`."""
+"""The type of the part that holds a message's outline: its Pydantic AI JSON, with placeholders for
+the content. It costs no tokens. The outline is in `providerOptions`, which hides the agent's
+instructions from browsers that read the format `ai-sdk`."""
 OWN = "pydantic_ai"
-"""The type of parts, and the member of files, that only this framework knows."""
+"""The part type, and the field of file parts, for data that only Pydantic AI understands."""
 HOLE = "$part"
-"""The member of a hole in an outline, with the name of the part that fills it."""
+"""The key of a placeholder in a message's stored JSON. Its value names the part to put there."""
 _CUT = re.compile(r" of message seq \d+ omitted \.\.\.]| omitted; read_message\(seq=\d+\)]")
 """The end of the marker in a text that the window has shortened."""
 _NOTE = re.compile(r"\[old (image|audio|video|file) cleared(: .*)?]", re.DOTALL)
@@ -106,7 +107,7 @@ class ContextStoreHistory(AbstractCapability[Any]):
         )
 
     async def load(self) -> list[ModelMessage]:
-        """The `message_history` for the next run; none in a new conversation."""
+        """Return the `message_history` for the next run. It is empty for a new conversation."""
         chat = await self._context.latest()
         try:
             stored = await _stored_in(chat, await chat.window("parts", explain=True))
@@ -123,17 +124,17 @@ class ContextStoreHistory(AbstractCapability[Any]):
 
 
 class _Run(AbstractCapability[Any]):
-    """The history of one run. It comes after the other capabilities, so it stores what their
-    history processors have left, and never brings back what they have removed."""
+    """Stores the messages of one run, and applies the window to its model calls. It runs after the
+    other capabilities, so it never brings back what their history processors have removed."""
 
     def __init__(self, context: AsyncCalledContext) -> None:
         self._context = context
         self._chat: AsyncContext | None = None
         """The context with the settings of this run's latest call."""
         self._window: Window | None = None
-        """The window of that call."""
+        """The window of this run's latest model call."""
         self._known: set[object] = set()
-        """The keys of the messages that need not be stored."""
+        """The keys of the message parts that are already stored, or that the run began with."""
         self._first_version: int | None = None
         """The version of the window at the first call of the model."""
 
@@ -175,7 +176,7 @@ class _Run(AbstractCapability[Any]):
     async def _in_window(
         self, chat: AsyncContext, window: Window, given: list[ModelMessage]
     ) -> list[ModelMessage]:
-        """Return the messages of a request as the window has them."""
+        """Apply the window's removals, changes and summaries to the messages of a request."""
         self._first_version = self._first_version or window.version
         differs = any(map(is_recalled, window.messages))
         differs |= any(map(is_compressed, window.explanation))
@@ -190,7 +191,8 @@ class _Run(AbstractCapability[Any]):
     async def _save(
         self, chat: AsyncContext, messages: Sequence[ModelMessage], wants_window: bool = False
     ) -> Window | None:
-        """Append what is new. Returns the window after it, if that is wanted and there was any."""
+        """Append the parts that are not stored yet. Returns the new window if `wants_window` is set
+        and anything was appended."""
         new, window = [], None
         for message in messages:
             pairs = zip(message.parts, _keys(message), strict=False)
@@ -211,8 +213,8 @@ class _Run(AbstractCapability[Any]):
     def _fitted(
         self, given: Sequence[ModelMessage], shown: Sequence[ModelMessage]
     ) -> list[ModelMessage]:
-        """The parts of a request that the window has, and those that were never stored. The
-        window's summaries stand before the first message that follows them there."""
+        """Reduce the request `given` to the parts that are in the window `shown` or were never
+        stored, and insert the window's summaries in their positions."""
         cut = {
             _beginning(message, part): part
             for message in shown
@@ -300,14 +302,14 @@ def _has_note(part: Any) -> bool:
 
 
 def _beginning(message: ModelMessage, part: Any) -> object:
-    """What a part has in common with its shortened form."""
+    """Return a key that matches a part with its shortened copy: kind, time and first characters."""
     beginning = str(getattr(part, "content", ""))[:32]
     return part.part_kind, getattr(part, "timestamp", message.timestamp), beginning
 
 
 def _keys(message: ModelMessage) -> list[object]:
-    """What identifies each part, also after the framework has joined requests or the policy has
-    changed it. A message without parts has one key."""
+    """Return a key for each part that stays the same when the framework merges requests or
+    compaction changes the part. A message without parts gets one key."""
     return [
         (part.part_kind, getattr(part, "timestamp", message.timestamp), _part_name(part))
         for part in message.parts
@@ -337,7 +339,8 @@ def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
 
 
 def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
-    """Return what a compaction must know about a part of a request."""
+    """Return metadata that tells compaction whether a tool wrote this part, or whether the part is
+    an instruction that still applies."""
     kind = part["part_kind"]
     if kind == "user-prompt":
         timestamp = datetime.fromisoformat(part["timestamp"].replace("Z", "+00:00"))
@@ -359,7 +362,7 @@ def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
 
 
 def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
-    """The messages for the JSON of a request or response."""
+    """Convert the JSON of a Pydantic AI request or response to one or more stored messages."""
     groups: list[tuple[str, JsonObject, list[JsonObject]]] = []
     for part in message["parts"]:
         role = "tool" if part["part_kind"] in _RESULTS else _ROLES.get(part["part_kind"])
@@ -386,8 +389,8 @@ def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[Js
 
 
 def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
-    """A part with holes. Their content is added to `parts`. Blank text stays in the outline, as the
-    window would not return it as it is."""
+    """Move a part's content to `parts`, and return the part with placeholders for it. Blank text is
+    not moved, because the window would not return it unchanged."""
 
     def hole(type: str, **members: Any) -> JsonObject:
         parts.append({"type": type, **members})
@@ -421,7 +424,7 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
 
 
 def _name_in_outline(part: JsonObject) -> str:
-    """Holes with the same name are filled in order."""
+    """Return the name of a part's placeholder. Placeholders with one name are filled in order."""
     return f"{part['type']} {part.get('tool_call_id', '')}".strip()
 
 
@@ -445,6 +448,7 @@ def _is_file(item: Any) -> bool:
 def _file(item: JsonObject) -> JsonObject:
     others = dict(item)
     if item["kind"] == "binary":
+        # Pydantic AI writes URL-safe base64, but a data URL needs the standard alphabet.
         data = others.pop("data").replace("-", "+").replace("_", "/")
         url = f"data:{item['media_type']};base64,{data}"
     else:
@@ -453,8 +457,8 @@ def _file(item: JsonObject) -> JsonObject:
 
 
 async def _stored_in(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """The messages of a window in the order of the history. The window has a late result next
-    to its call, without the outline, and a marker for a missing one. Both are undone."""
+    """Return a window's messages in the order of the history. This undoes two repairs that a window
+    makes: moving a late tool result next to its call, and filling in for a missing result."""
     shown = [each for each in await with_blanks(chat, window) if not each["metadata"].get("marker")]
     moved: defaultdict[int, list[JsonObject]] = defaultdict(list)
     messages = []
@@ -472,7 +476,7 @@ async def _stored_in(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 async def _converted(chat: AsyncContext) -> list[ModelMessage]:
-    """The window of a conversation in which other SDKs have written."""
+    """Read a window that has other SDKs' messages, converting it by way of the `ai-sdk` format."""
     window = await chat.window("ai-sdk", cache_marks=False)
     messages = _UI_MESSAGES.validate_python(window.messages)
     return list(VercelAIAdapter.load_messages(messages))
@@ -483,6 +487,7 @@ def _to_model_messages(stored: Iterable[JsonObject]) -> list[ModelMessage]:
     for each in stored:
         message = _restored(each)
         last = messages[-1] if messages else {}
+        # A request was stored as one message for each role. Join those messages again.
         if _find_outline(each) and {**last, "parts": None} == {**message, "parts": None}:
             last["parts"] += message["parts"]
         else:
@@ -501,7 +506,8 @@ def _find_outline(message: JsonObject) -> JsonObject | None:
 
 
 def _restored(message: JsonObject) -> JsonObject:
-    """The JSON of a stored message. What the policy has removed is left out."""
+    """Rebuild Pydantic AI's JSON from a stored message, without the parts that compaction
+    removed."""
     outline = _find_outline(message)
     if outline is None:  # A summary, or text of another SDK
         kinds = {"assistant": "text", "system": "system-prompt", "developer": "system-prompt"}
@@ -547,7 +553,7 @@ def _restored(message: JsonObject) -> JsonObject:
 
 
 def _part_content(part: JsonObject, hole: JsonObject) -> Any:
-    """What a part fills its hole with."""
+    """Return the value that replaces the placeholder `hole`, taken from the stored `part`."""
     if part["type"] == "tool_call":
         return hole["written"] if _parsed(hole["written"]) == part["input"] else part["input"]
     if part["type"] == "tool_result":
@@ -558,7 +564,8 @@ def _part_content(part: JsonObject, hole: JsonObject) -> Any:
 
 
 def _own_file(item: Any) -> Any:
-    """Undoes `_file`. Other values stay: a tool's result may have any keys."""
+    """Convert a stored file part back to Pydantic AI's form. Other values are returned
+    unchanged."""
     if not isinstance(item, dict) or item.keys() != {"type", "mediaType", "url", OWN}:
         return item
     if item[OWN]["kind"] == "binary":

@@ -56,10 +56,12 @@ export { openChat } from "./owners.js";
 export { resume } from "./resume.js";
 export { type WindowHooks, withWindow } from "./steps.js";
 
-/** How often an answer tries to go on while the saves of another one change the version. */
+/**
+ * Maximum attempts to continue an answer while saves of another answer keep changing the version.
+ */
 const ATTEMPTS_MAX = 10;
 
-/** What `useChat` sends: all messages, of which the last one is read, or that `message` alone. */
+/** The request body of `useChat`: a single `message`, or `messages`, of which the last is used. */
 export interface ChatRequest {
   messages?: UIMessage[];
   message?: UIMessage;
@@ -68,7 +70,7 @@ export interface ChatRequest {
   messageId?: string;
 }
 
-/** The tools, and what the page gets of an answer, such as `messageMetadata` or `sendSources`. */
+/** The options of `respond`, including the SDK's stream options such as `sendSources`. */
 export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   UIMessageStreamOptions<UIMessage>,
   "originalMessages"
@@ -84,9 +86,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
    */
   waitUntil?: (stored: Promise<unknown>) => void;
   /**
-   * Whether the page's `messages` decide what a question follows, as assistant-ui needs it for
-   * edits and branches. A page that lacks the newest messages, such as those of another tab, then
-   * starts a branch.
+   * Whether to place a question after the `messages` that the browser sent, as assistant-ui needs
+   * for edits and branches. A tab that lacks the newest messages then starts a new branch.
    */
   branches?: boolean;
 };
@@ -95,7 +96,7 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
 export type Writer = UIMessageStreamWriter<any>;
 
 const OWN_OPTIONS = ["tools", "branches", "waitUntil", "generateMessageId", "onError"] as const;
-/** They turn the model's stream into UI messages. */
+/** The options that are passed on to the SDK's `toUIMessageStream`. */
 const STREAM_OPTIONS = [
   "messageMetadata",
   "sendReasoning",
@@ -112,9 +113,9 @@ const STREAM_OPTIONS = [
 /** The arguments of `streamText` that come from the store. */
 export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
   messages: ModelMessage[];
-  /** Those of the options, if they have some. */
+  /** The tools from the options of `respond`, if any. */
   tools?: TOOLS;
-  /** A window has its system messages among the others. */
+  /** Needed because a window has its system messages in `messages`. */
   allowSystemInMessages: true;
   /** Stops the model when `stop`, an edit or `regenerate` ends the answer. */
   abortSignal: AbortSignal;
@@ -123,10 +124,9 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
 }
 
 /**
- * Store the question of `useChat`, ask the model, and respond with the answer, which is stored
- * while it grows. The answer goes on if the page is closed, and behind the next question. A
- * repeated request gets the same answer. An edit and `regenerate` start a branch, and the answer
- * keeps its usage.
+ * Store the question from `useChat`, call the model, and stream the answer while storing it with
+ * its usage. The answer continues even if the page is closed or another question arrives. A
+ * repeated request gets the same answer. An edit or `regenerate` starts a branch.
  *
  * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
  * question that is hidden or whose id has other words already, and 413 for one that is too large.
@@ -237,7 +237,7 @@ function toChunks(
   });
 }
 
-/** Store what a page has sent. Returns the answer to write, or the response if there is none. */
+/** Store the browser's message. Returns the answer to write, or a replay if one already exists. */
 async function begin(
   chat: Context,
   { messages, message = messages?.at(-1), trigger, messageId }: ChatRequest,
@@ -287,7 +287,7 @@ async function begin(
       parent = (await chat.switchBranch({ before: old.seq, ifSeq })).head_seq;
     }
     const window = await chat.window("ai-sdk");
-    // Before the model is asked: of two equal requests, one fails here.
+    // Store the empty answer before calling the model, so that a duplicate request fails here.
     const lease = new Lease(chat, newKey());
     const appended = await chat.append(unfinished(storable(answer), lease), {
       window,
@@ -303,7 +303,7 @@ async function begin(
   }
 }
 
-/** Continue the newest answer with the decisions and results that a page has added to it. */
+/** Continue the newest answer with the approvals and tool results that the browser has added. */
 async function beginAgain(
   chat: Context,
   sent: UIMessage,
@@ -332,7 +332,8 @@ async function beginAgain(
       const lease = new Lease(chat, newKey());
       const first = unfinished(answer, lease);
       const window = await chat.step("ai-sdk", first, { ifVersion: before.version });
-      // The window has ended denied calls. The SDK must do that itself, or the page never knows.
+      // The window shows denied calls as finished. Undo that, because the browser is only told if
+      // the SDK finishes them itself.
       const decided = answer.parts
         .filter(isToolUIPart)
         .filter(({ state }) => state === "approval-responded");
@@ -363,22 +364,25 @@ function isAboutMessage(error: unknown): error is ContextStoreError {
 }
 
 /**
- * End the answers that are being written, for a button. What the model has said stays, and all
- * pages that show an answer get its end.
+ * Stop the answers that are being written, as for a stop button. Their text so far is kept, and
+ * every open tab sees them end.
  */
 export async function stop(chat: Context): Promise<Response> {
   await endAnswers(chat);
   return new Response(null, { status: 204 });
 }
 
-/** Whether a repeated question gets a new answer instead of this one. */
+/** Whether an answer ended empty, failed or was abandoned, so that a retry needs a new answer. */
 function isUseless({ metadata, parts }: Message): boolean {
   const isEmpty = parts.every(({ type, text }) => type === "step-start" || text === "");
   const ending = metadata[ENDING];
   return !metadata[UNFINISHED] && (isEmpty || ending === "failed" || ending === "abandoned");
 }
 
-/** Whether an answer ends with decisions or results that the model has yet to see, as the page does. */
+/**
+ * Whether all of the answer's last tool calls have an approval decision or a result, both in the
+ * store and in the browser's copy, so that the model can continue.
+ */
 function needsNextStep(stored: UIMessage, sent: UIMessage): boolean {
   const [calls, shown] = [lastCalls(stored), lastCalls(sent)];
   const isSettled = ({ toolCallId, state }: (typeof calls)[number]) =>

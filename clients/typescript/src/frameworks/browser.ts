@@ -1,5 +1,5 @@
 /**
- * What a page may store: the words and files of its user, and what an answer waits for.
+ * Limits what a browser may store: its user's text and files, approvals, and pending tool results.
  *
  * Anyone can send a request, so nothing is copied from it that is not named here. A message could
  * otherwise be an instruction, pin itself, give its own size, or forge a tool's result.
@@ -9,10 +9,10 @@ import { isToolUIPart, type UIMessage } from "ai";
 
 type Part = UIMessage["parts"][number];
 
-/** A request that `useChat` does not send. Its message is for the page. */
+/** A request that `useChat` would never send. The error message is returned to the browser. */
 export class BadRequest extends Error {}
 
-/** The message of a user. Throws `BadRequest` for anything else. */
+/** Return a user's message with only the allowed fields. Throws `BadRequest` for anything else. */
 export function parseQuestion({ id, role, parts, metadata }: UIMessage): UIMessage {
   if (role !== "user") throw new BadRequest("A page can only send messages of the role user.");
   if (!parts.length) throw new BadRequest("The message has no parts.");
@@ -35,9 +35,9 @@ function parseUserPart(part: Part): Part {
 }
 
 /**
- * A stored answer with the decisions and results that it waits for, from the page's form of it.
- * `runsHere` tells the tools of the server, whose results no page can give. Undefined if the page
- * has none.
+ * Copy pending approvals and tool results from the browser's copy of an answer to the stored
+ * answer. Returns undefined if there are none. `runsHere` identifies the server's tools, whose
+ * results a browser may not supply.
  */
 export function continued(
   stored: UIMessage,

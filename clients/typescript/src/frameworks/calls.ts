@@ -23,7 +23,7 @@ export interface Added {
   messages: readonly { role: string }[];
   /** The window of the last call, if there was one. */
   window?: { version: number };
-  /** What the provider has counted for the last call. */
+  /** The token usage that the provider reported for the last call. */
   usage?: MessageUsage;
 }
 
@@ -49,7 +49,7 @@ export async function storeEnd(chat: Context, call: ModelCall, added: Added): Pr
   await withCall(chat, call).append(withUsage(added), options);
 }
 
-/** The context with the call's settings. Those that the call lacks are the context's. */
+/** Return the context with the call's model, instructions and tools, where the call has them. */
 export function withCall(chat: Context, { model, instructions, tools }: ModelCall): Context {
   const blocks = [instructions ?? []].flat().map(toTextBlock);
   return chat.forCall({

@@ -4,11 +4,11 @@ import type { Context, Page } from "../context.js";
 import { checkOptions } from "../options.js";
 import { findChat, type LoadOptions, TIMEOUT_MS } from "./history.js";
 
-/** What `follow` gives a page that asks for messages. */
+/** A page of messages, as the `follow` route returns it to the browser. */
 export type ChatPage = Page & {
-  /** The last message that is cleared; 0 if there is none. */
+  /** The seq of the last message hidden by `clear`; 0 if there is none. */
   clearedSeq: number;
-  /** A deleted chat has no messages. */
+  /** Whether the chat is deleted, in which case `messages` is empty. */
   isDeleted: boolean;
 };
 
@@ -92,7 +92,7 @@ async function relay(
   return new Response(events, { headers: EVENT_HEADERS });
 }
 
-/** It ends at the next event or heartbeat, which the page then gets on its new connection. */
+/** Pass events through for `STREAM_MS`, then end. The browser gets the rest when it reconnects. */
 function forSomeTime(): TransformStream<Uint8Array, Uint8Array> {
   const endsAt = Date.now() + STREAM_MS;
   return new TransformStream({
@@ -102,8 +102,8 @@ function forSomeTime(): TransformStream<Uint8Array, Uint8Array> {
 }
 
 /**
- * The app cannot have checked who owns a chat that does not exist yet. So the page is only told to
- * start again when the chat begins, and that request is checked.
+ * Pass heartbeats through, and at the first event tell the browser to start again. The app cannot
+ * check who owns a chat that does not exist yet, so it must check a new request.
  */
 function untilFirstEvent(): TransformStream<Uint8Array, Uint8Array> {
   return new TransformStream({

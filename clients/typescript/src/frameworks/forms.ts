@@ -1,6 +1,4 @@
-/**
- * The forms in which messages of `useChat` are stored, with the store's marks in their metadata.
- */
+/** Helpers for storing `useChat` messages, and the metadata fields that track an answer's state. */
 
 import { isToolUIPart, type UIMessage } from "ai";
 import type { Context } from "../context.js";
@@ -13,17 +11,17 @@ type Part = UIMessage["parts"][number];
 export const UNFINISHED = "unfinished";
 /** The field that says how an answer has ended. */
 export const ENDING = "ending";
-/** The fields that name the request which writes an answer. Clients of 0.2 use the second. */
+/** The metadata fields that identify the request writing an answer. 0.2 clients use `writer`. */
 export const WRITER = ["lease", "writer"];
 /** The field with the seq and the siblings of a loaded message. It is never stored. */
 export const STORED = "stored";
 /** The result of a tool call whose answer was stopped. */
 export const CANCELLED = "It was cancelled.";
 
-/** Number of the newest messages that can be open. */
+/** How many of the newest messages may still be streaming. */
 const OPEN_MAX = 101;
 
-/** A message with more metadata. */
+/** Return a copy of the message with `marks` added to its metadata. */
 export function marked(message: UIMessage, marks: object): UIMessage {
   return { ...message, metadata: { ...(message.metadata as object), ...marks } };
 }
@@ -41,12 +39,14 @@ export function markOf({ metadata }: { metadata?: any }, name: string): any {
   return metadata?.[name];
 }
 
-/** A stored message as a page has it. A completed answer is the same as without a store. */
+/**
+ * Remove internal metadata for the browser. A completed answer looks as it would without a store.
+ */
 export function forPage(message: UIMessage): UIMessage {
   return without(message, ...WRITER, ...(markOf(message, ENDING) === "completed" ? [ENDING] : []));
 }
 
-/** An answer has no part before its first word, but a stored message needs one. */
+/** Give an empty answer a `step-start` part, because a stored message needs at least one part. */
 export function storable(answer: UIMessage): UIMessage {
   return answer.parts.length ? answer : { ...answer, parts: [{ type: "step-start" }] };
 }
@@ -67,22 +67,22 @@ export function isWaiting(part: Part): boolean {
   return isToolUIPart(part) && !part.state?.startsWith("output-");
 }
 
-/** An answer whose calls no longer wait, so that it can be sealed. */
+/** Return the answer with its pending tool calls marked as cancelled, so that it can be closed. */
 export function cancelled(answer: UIMessage): UIMessage {
   const error = { approval: undefined, state: "output-error", errorText: CANCELLED };
   const parts = answer.parts.map((part) => (isWaiting(part) ? { ...part, ...error } : part));
   return { ...answer, parts: parts as Part[] };
 }
 
-/** Throws an error, unless it says that an answer is sealed or that its chat is purged. */
+/** Rethrow an error, unless it is a conflict (the answer has ended) or the chat was purged. */
 export function unlessEnded(error: unknown): void {
   const isPurged = error instanceof NotFound && error.code === "context_not_found";
   if (!(error instanceof Conflict || isPurged)) throw error;
 }
 
 /**
- * End the answers from `fromSeq` on that are being written, and the last message if a page could
- * continue it. With `ifSeq`, nothing is ended once a later message exists.
+ * Stop the streaming answers from `fromSeq` on, and close the last answer if a browser could still
+ * continue it. Does nothing if `ifSeq` is given and is no longer the last seq.
  */
 export async function endAnswers(chat: Context, fromSeq = 0, ifSeq?: number): Promise<void> {
   const options = { branch: "all", format: "ai-sdk", media: "reference" } as const;

@@ -1,4 +1,4 @@
-/** Reads a chat for a page that is loaded. */
+/** Reads a chat's stored messages when a web page loads. */
 
 import type { UIMessage } from "ai";
 import type { ContextResponse } from "../api.js";
@@ -9,18 +9,22 @@ import { forPage, marked, STORED } from "./forms.js";
 
 /** Number of messages that are read at once. */
 const PAGE = 500;
-/** A person is waiting for these reads. It is long enough for an election. */
+/** The default read timeout: short because a user is waiting, but enough for a leader election. */
 export const TIMEOUT_MS = 5_000;
 
 /** The field `stored` in the metadata of a message that `load` returns. */
 export interface Stored {
-  /** For `patchMessageMetadata`, `hide` and `eraseMessage`. */
+  /**
+   * The message's position in the history, for `patchMessageMetadata`, `hide` and `eraseMessage`.
+   */
   seq: number;
   /** When it was written, in ISO 8601. For an answer, that is when it was last saved. */
   time: string;
-  /** The seqs of all its versions, oldest first, if it has several: for `switchBranch`. */
+  /**
+   * The seqs of all versions of the message, oldest first, if it has several. See `switchBranch`.
+   */
   siblings?: number[];
-  /** It is hidden from the model, or cleared. */
+  /** Set if `hide` or `clear` has hidden the message from the model. */
   hidden?: true;
 }
 
@@ -77,11 +81,12 @@ export async function loadTree(chat: Context, options: LoadOptions = {}): Promis
   chat = chat.within(timeoutMs);
   const tree: Tree = { headId: null, messages: [] };
   if (!(await isActive(chat))) return tree;
-  /** By seq, the id of the last message that a page shows up to there. */
+  /** Maps each seq to the id of the last displayed message at or before it on its branch. */
   const ids = new Map<number, string | null>();
   for (let afterSeq: number | null = 0; afterSeq !== null;) {
     const range = { afterSeq, limit: PAGE, branch: "all" } as const;
-    // Only the stored form has the parents. It is read first, so the other one has all of its seqs.
+    // Only the format `parts` has the parents. It is read first, so the second read covers its
+    // seqs.
     const stored: Page = await chat.page({ ...range, media: "reference" });
     const page = await chat.page({ ...range, format: "ai-sdk", media });
     const messages = shown(page);
@@ -101,7 +106,7 @@ export async function loadTree(chat: Context, options: LoadOptions = {}): Promis
 
 /**
  * A chat's metadata, status and sizes, for example to check its owner. It is undefined if the chat
- * has not begun, or was purged.
+ * does not exist, or was purged.
  *
  * @throws `Unavailable` if the store does not respond within `timeoutMs`.
  */
@@ -113,7 +118,7 @@ export function loadInfo(
   return findChat(chat.within(options.timeoutMs ?? TIMEOUT_MS));
 }
 
-/** The state of a chat; undefined if it has not begun, or was purged. */
+/** The state of a chat; undefined if it does not exist, or was purged. */
 export function findChat(chat: Context): Promise<ContextResponse | undefined> {
   return chat.info().catch((error) => {
     if (!(error instanceof NotFound)) throw error;
@@ -132,7 +137,7 @@ function shown(page: Page<"ai-sdk">): UIMessage[] {
   );
 }
 
-/** The field `stored` of a page's message. */
+/** Build a message's `metadata.stored`: its seq, time, versions, and whether it is hidden. */
 export function storedField(
   { siblings, hidden, times }: Pick<Page, "siblings" | "hidden" | "times">,
   seq: number,

@@ -103,7 +103,9 @@ function toDefinition({ type, id, args, description, parameters, inputSchema }: 
   return { description, inputSchema: parameters ?? inputSchema };
 }
 
-/** A model message as a provider takes it. The AI SDK would do this, but Mastra skips that step. */
+/**
+ * Convert a message to a provider's prompt format. The AI SDK would, but Mastra skips that step.
+ */
 function toPrompt(message: any, version: string): object {
   const { role, content } = message;
   if (role === "system") return message;

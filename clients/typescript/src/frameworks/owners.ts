@@ -11,7 +11,7 @@ import { loadInfo } from "./history.js";
  *
  * @param user - Undefined for a visitor who is not signed in.
  * @param access - `create` is like `write`, but also begins a missing chat, which the user then owns.
- * @param settings - Those of `Store.context`.
+ * @param settings - The settings for `Store.context`.
  * @returns Undefined if the chat is missing, deleted or somebody else's.
  * @throws `Unavailable` if the store does not respond within five seconds.
  */

@@ -1,5 +1,5 @@
 /**
- * Stores the question of a page: a new one, an edit, or one that is asked again.
+ * Stores a question from the browser: a new question, an edit, or a repeat.
  *
  * `useChat` sends an edit under the id of the old question, but an id names one stored message. So
  * each later version is stored as `ID~edit~SEQ`, and a page may know it by the id of any version.
@@ -15,19 +15,19 @@ import { endAnswers } from "./forms.js";
 
 export const HIDDEN = "This question is hidden from the model. Show it first.";
 const EDIT = "~edit~";
-/** Number of messages at the end of a page that the store may lack, because requests failed. */
+/** How many of the browser's last messages may be missing from the store after failed requests. */
 const UNKNOWN_MAX = 20;
 
-/** How a page has sent a question. */
+/** Describes whether a question is new, edited, or sent again for another answer. */
 export interface Asking {
   isEdit: boolean;
-  /** Whether it wants another answer. */
+  /** Whether the user asked to regenerate the answer. */
   isAgain: boolean;
-  /** The ids of the page's messages before the question, if they decide what it follows. */
+  /** The ids of the browser's messages before the question. Set only with the option `branches`. */
   path?: string[];
 }
 
-/** Where a question stands that does not continue the active branch. */
+/** Where to append a question that does not continue the active branch. */
 interface Position {
   parent?: number;
   replaces?: number;
@@ -89,7 +89,10 @@ async function findVersions(chat: Context, id: string) {
   return { ...page, named, active };
 }
 
-/** The options of an append behind the last stored message of `path`; none for the branch's end. */
+/**
+ * Return the position after the last stored message of `path`, or undefined if that is the end of
+ * the active branch.
+ */
 async function positionAfter(chat: Context, path: string[]): Promise<Position | undefined> {
   let afterSeq = 0;
   for (const [index, id] of [...path].reverse().entries()) {
@@ -115,7 +118,7 @@ function firstId(id: string): string {
   return id.split(EDIT)[0]!;
 }
 
-/** Whether both have the same words, files and data. */
+/** Whether a stored message and a question have the same text, files and data. */
 async function isSame(stored: Message, question: UIMessage): Promise<boolean> {
   const content = async (parts: Part[]) => {
     const each = async ({ text, url, data }: any) => [text, url && (await toHash(url)), data];
@@ -124,7 +127,7 @@ async function isSame(stored: Message, question: UIMessage): Promise<boolean> {
   return (await content(stored.parts)) === (await content(question.parts));
 }
 
-/** The SHA-256 of a file, which a page may have inline and the store by reference; else the URL. */
+/** Return a file's SHA-256, to compare inline files with references. Other URLs are unchanged. */
 async function toHash(url: string): Promise<string> {
   if (!url.startsWith("data:")) return url.replace(/^\/v1\/contexts\/[^/]+\/files\//, "");
   const file = await fetch(url).catch(() => undefined);

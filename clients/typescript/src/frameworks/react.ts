@@ -69,7 +69,7 @@ export function useLiveChat<Chat extends ChatHelpers>(
   return { ...chat, status, stop, hasOlder: previous !== null, loadOlder, isOffline, isLoading };
 }
 
-/** The stored messages, with what the page has added and not sent yet. */
+/** Merge the stored messages with what the browser has added but not yet sent. */
 function merged(page: ChatPage, shown: UIMessage[], hasFailed: boolean): UIMessage[] {
   const byId = new Map(shown.map((each) => [each.id, each]));
   const stored = page.messages
@@ -104,7 +104,7 @@ function toUIMessage({ siblings }: ChatPage, message: Message): UIMessage {
   return converted.get(message)!;
 }
 
-/** A stored message with the results and approvals that only the page has so far. */
+/** Add the tool results and approvals that only the browser has so far to a stored message. */
 function withUnsent(message: UIMessage, own: UIMessage): UIMessage {
   if (!message.parts.some(isWaiting)) return message;
   const parts = message.parts.map((part: any) => {

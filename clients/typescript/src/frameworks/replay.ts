@@ -1,4 +1,4 @@
-/** Turns the forms of a growing message into the stream from which `useChat` builds it again. */
+/** Turns snapshots of a growing message into the chunks from which `useChat` rebuilds it. */
 
 import {
   type DynamicToolUIPart,
@@ -24,7 +24,7 @@ export function lastChunk(ending: Ending): UIMessageChunk {
   return { type: "finish", finishReason: ending === "length" ? "length" : undefined };
 }
 
-/** Whether a form has only the beginning of a text that the page shows already. */
+/** Whether the snapshot `form` has less of a text than the browser already shows. */
 export function isBehind(form: UIMessage, shown: UIMessage): boolean {
   return form.parts.some((part: any, index) => {
     const { text } = (shown.parts[index] ?? {}) as TextUIPart;
@@ -32,7 +32,9 @@ export function isBehind(form: UIMessage, shown: UIMessage): boolean {
   });
 }
 
-/** What a page needs that has the form `before`, or nothing yet. */
+/**
+ * Yield the chunks that bring a browser from the snapshot `before`, if any, to the new snapshot.
+ */
 export function* chunksBetween(
   before: UIMessage | undefined,
   { id, metadata, parts }: UIMessage,

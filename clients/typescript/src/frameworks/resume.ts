@@ -1,4 +1,4 @@
-/** Sends a stored answer to a page that did not ask for it, or has lost its connection. */
+/** Streams a stored answer to another tab, or to a browser that lost its connection. */
 
 import { createUIMessageStreamResponse, type UIMessage, type UIMessageChunk } from "ai";
 import type { Message } from "../api.js";
@@ -29,7 +29,7 @@ export async function resume(chat: Context): Promise<Response> {
   return replayed(chat, answer, undefined, { [STORED]: storedField(page, answer.seq) });
 }
 
-/** Respond with a stored answer up to its end, to a page that has the form `shown` of it. */
+/** Stream a stored answer until it ends. `shown` is what the browser already has of it. */
 export function replayed(
   chat: Context,
   answer: Message | undefined,
@@ -58,7 +58,7 @@ async function* replay(
   shown: UIMessage | undefined,
   marks: object | undefined,
 ): AsyncGenerator<UIMessageChunk, void, undefined> {
-  // Without news, a normal finish would make `sendAutomaticallyWhen` ask again and again.
+  // If nothing new was sent, a normal finish would make `sendAutomaticallyWhen` loop forever.
   let [ending, hasNews]: [Ending, boolean] = ["stopped", false];
   for await (const stored of forms) {
     const form = without(forPage(marks ? marked(stored, marks) : stored), UNFINISHED);
@@ -73,7 +73,7 @@ async function* replay(
   yield lastChunk(hasNews ? ending : "stopped");
 }
 
-/** The forms of an answer, until it ends, is erased or leaves the active branch. */
+/** Yield snapshots of an answer until it ends, is erased or leaves the active branch. */
 async function* formsOf(
   chat: Context,
   { seq, parent = seq - 1, metadata }: Message,

@@ -27,7 +27,7 @@ export interface StepInput {
 /** The options of `generateText` or `streamText` that `withWindow` returns. */
 export interface WindowHooks<TOOLS extends ToolSet> {
   tools?: TOOLS;
-  /** A window has its system messages among the others. The call's own messages may have none. */
+  /** Needed because a window has its system messages in `messages`. Yours go in `instructions`. */
   allowSystemInMessages: true;
   /** Stores the new messages, and returns the window. Your own `prepareStep` has to call it. */
   prepareStep: (step: Step) => Promise<StepInput>;
@@ -64,7 +64,8 @@ export function withWindow<TOOLS extends ToolSet = {}>(
     ...(tools && { tools }),
     allowSystemInMessages: true,
     async prepareStep(step) {
-      // Without that option the SDK checks this, because the messages may come from a browser.
+      // `allowSystemInMessages` turns off the SDK's own check, but messages may come from a
+      // browser.
       if (step.initialMessages.some(({ role }) => role === "system")) {
         throw new TypeError("Pass system messages as `instructions`, not in `messages`.");
       }
@@ -95,7 +96,7 @@ export function withWindow<TOOLS extends ToolSet = {}>(
   };
 }
 
-/** What a model reads of the tools, whichever library has made their schemas. */
+/** Return the tools' definitions as JSON, whichever library made their schemas. */
 export async function definitionsOf(tools: ToolSet = {}): Promise<Record<string, object>> {
   const definitions = {};
   for (const [name, tool] of Object.entries(tools)) {

@@ -1,4 +1,4 @@
-/** Sums what the provider counts for the steps of an answer. */
+/** Adds up the token usage of an answer's steps. */
 
 import type { LanguageModelUsage } from "ai";
 import type { MessageUsage } from "../api.js";
@@ -9,7 +9,7 @@ export interface FinishedStep {
   response: { modelId: string };
 }
 
-/** `usage` with that of a finished step. The sum has the model of the last step. */
+/** Add a finished step's token usage to `usage`. The result names that step's model. */
 export function withStep(usage: MessageUsage | undefined, step: FinishedStep): MessageUsage {
   const { inputTokens, outputTokens, inputTokenDetails, outputTokenDetails } = step.usage;
   const sum = (before = 0, added = 0) => before + added;

@@ -1,4 +1,4 @@
-/** The active branch of a chat, live from the app's own route. So each open page shows the same. */
+/** A React hook that follows a chat through the app's own route, so all tabs show the same. */
 
 import { useEffect, useRef, useState, useSyncExternalStore } from "react";
 import type { Message } from "../api.js";
@@ -70,7 +70,7 @@ export function useMessages(url: string, options: MessagesOptions = {}) {
     return response.json();
   }
 
-  /** Follow the messages after a page, until only a new page can tell what has changed. */
+  /** Apply live updates to a page of messages, until a change requires reading the page again. */
   async function followPage(page: Page, closed: AbortSignal) {
     const outdated = new AbortController();
     const relay: typeof fetch = (path, init) => send(`${path}`.split("?")[1]!, init);
@@ -150,7 +150,7 @@ function withChange(shown: Page, seq: number, fields: Partial<Message>): Page {
   return { ...shown, messages: shown.messages.map(changed) };
 }
 
-/** A new message joins the end. One that has grown comes again, and stays in its place. */
+/** Append a new message to the page, or update a known message in place. */
 function withMessage(shown: Page, message: Message): Page {
   const isNew = message.seq > (shown.messages.at(-1)?.seq ?? 0);
   const messages = isNew
@@ -167,7 +167,7 @@ function withHiding(shown: Page, { hidden: ranges, cleared_seq }: Hiding): Page 
   return { ...shown, messages, clearedSeq: cleared_seq };
 }
 
-/** A new page, behind the older messages that are shown and are still on its branch. */
+/** Join a freshly read page to the older messages already shown, if they are on its branch. */
 function joined(shown: Page, page: Page): Page {
   const index = shown.messages.findIndex(({ seq }) => seq === page.messages[0]?.seq);
   return index > 0 ? prepended({ ...shown, messages: shown.messages.slice(0, index) }, page) : page;

@@ -35,20 +35,22 @@ import { type FinishedStep, withStep } from "./usage.js";
 
 /** How long a step waits for the chunks of the step before it, which need no network. */
 const STEP_WAIT_MS = 5_000;
-/** The window has not counted a tool's real error, so a longer one might not fit. */
+/** Maximum size of an unmasked tool error for the model. The window's budget has not counted it. */
 const ERROR_CHARACTERS_MAX = 2_000;
-/** The field with the number of finished steps, on its way to `AnswerWriter`. */
+/** A temporary metadata field that passes the number of finished steps to `AnswerWriter`. */
 const STEPS = "finishedSteps";
 
-/** An answer that this request alone writes. Its beginning is stored. */
+/** A started answer: its first snapshot is stored, and this request holds the lease to write it. */
 export interface Begun {
   answer: UIMessage;
   appended: AppendResponse;
   lease: Lease;
   window: Window<"ai-sdk">;
-  /** What its earlier steps have used, if it goes on after an approval or a result. */
+  /**
+   * The token usage of earlier steps, if the answer continues after an approval or a tool result.
+   */
   usage?: MessageUsage;
-  /** Whether the page shows an earlier ending of it. */
+  /** Whether the browser's copy already has an `ending`, which must then be overwritten. */
   hadEnding?: boolean;
 }
 
@@ -61,16 +63,16 @@ export class AnswerWriter {
   private newest: UIMessage;
   /** The steps that the model's stream has finished. */
   private readonly streamed: FinishedStep[] = [];
-  /** The SDK's own list of them, for an app that hands over only a stream of UI messages. */
+  /** The SDK's list of finished steps, used if the app returns only a stream of UI messages. */
   private listed: readonly FinishedStep[] = [];
-  /** The number of steps of which `newest` has all parts. */
+  /** The number of steps whose parts have all arrived in `newest`. */
   private readSteps = 0;
   private window: { version: number };
-  /** The size of the answer at its beginning, and after each finished step. */
+  /** The answer's size in tokens at its start, and after each finished step. */
   private readonly sizes: number[];
-  /** The number of parts at the same times. */
+  /** The answer's number of parts at its start, and after each finished step. */
   private readonly lengths: number[];
-  /** The number of `sizes` up to which the model no longer gets the answer's parts. */
+  /** How many of the oldest steps (entries of `sizes`) are left out to fit the budget. */
   private dropped = 0;
   /** Whether the SDK has refused a chunk, and reads no further ones. */
   private isInvalid = false;
@@ -106,7 +108,7 @@ export class AnswerWriter {
     return ending === "stopped" || error instanceof Conflict || isGone(error);
   }
 
-  /** The stream of the model. The usage in it is stored with the next form. */
+  /** Pass the model's stream through, recording each step's token usage for the next save. */
   counted(stream: ReadableStream<TextStreamPart<ToolSet>>): typeof stream {
     return stream.pipeThrough(
       new TransformStream({
@@ -139,7 +141,7 @@ export class AnswerWriter {
       console.error("contextstore: an answer was not stored.", failure);
       [ending, error] = ["failed", { type: "error", errorText: "The answer was not stored." }];
     }
-    // The mark comes first, because a page reads nothing after an error.
+    // Send the ending first, because `useChat` reads nothing after an error.
     if (ending !== "completed" || this.begun.hadEnding) {
       show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
     }
@@ -155,7 +157,7 @@ export class AnswerWriter {
     const { signal } = this;
     const messageId = this.newest.id;
     const outcome: { ending: Ending; error?: UIMessageChunk } = { ending: "completed" };
-    /** The chunks that would end the texts which are being written. */
+    /** The end chunk for each open text or reasoning part, to send if the answer is stopped. */
     const ends = new Map<string, UIMessageChunk>();
     const pump = async () => {
       // After a stop the rest is still read, so that the app's callbacks run.
@@ -193,7 +195,7 @@ export class AnswerWriter {
     }
   }
 
-  /** Store the last form, and release the lease. Returns the ending that is stored. */
+  /** Store the final answer, and release the lease. Returns the ending that was stored. */
   async finish(ending: Ending): Promise<Ending> {
     const { lease } = this.begun;
     lease.listen(false);
@@ -212,15 +214,15 @@ export class AnswerWriter {
   private async storeLast(ending: Ending): Promise<Ending> {
     const { draft, newest } = this;
     if (this.isEndedByOthers) return "stopped";
-    // After tool calls, the page may ask for the next step. The lease's id makes each such form
-    // differ from all earlier ones, which the store would take for a retry.
+    // After tool calls, the browser may ask for the next step. The lease id makes this save differ
+    // from all earlier ones, so that the store does not treat it as a retry.
     const { id } = this.begun.lease;
     const open = ending !== "stopped" && lastCalls(newest).length > 0;
     const form = storable(ending === "stopped" ? cancelled(newest) : newest);
     const last = { ...marked(form, { [ENDING]: ending, ...(open && { lease: id }) }), open };
     const headers = { "Context-Lease": id };
     if (draft.ending) {
-      // This worker was taken for dead. Its answer takes the place of the abandoned half.
+      // The node presumed this worker dead. The full answer replaces the abandoned partial one.
       await draft.check(); // It throws if that half was erased since.
       const position = { replaces: draft.seq, ifSeq: draft.seq };
       await this.append({ ...last, id: `${last.id}~late` }, { headers, ...position });
@@ -242,7 +244,7 @@ export class AnswerWriter {
     return this.chat.post({ ...message, usage }, { window: this.window, ...options });
   }
 
-  /** Wait until `newest` has all that precedes a step. Returns false if that does not come. */
+  /** Wait until all output before this step has arrived in `newest`. Returns false on timeout. */
   private hasRead({ stepNumber, responseMessages }: Step): Promise<boolean> {
     return new Promise((resolve) => {
       const timer = setTimeout(() => {
@@ -262,7 +264,7 @@ export class AnswerWriter {
     });
   }
 
-  /** The window for a step, once all that precedes the step is stored. */
+  /** Save the answer so far, and return the window as the input of the next step. */
   async stepInput(step: Step): Promise<StepInput> {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
     this.listed = step.steps;
@@ -295,9 +297,9 @@ export class AnswerWriter {
   }
 
   /**
-   * The messages for a step of an answer that later questions have pushed out of the window: its
-   * first window, and its newest steps. When they exceed the budget, half of it is freed, so that
-   * the next steps begin alike for the prompt cache.
+   * Build a step's input when later questions have pushed the answer out of the window: the
+   * original window plus the newest steps. If that exceeds the budget, old steps are dropped down
+   * to half of it, so that the next steps share a prefix for the prompt cache.
    */
   private withoutWindow(step: number): UIMessage[] {
     const { window, answer } = this.begun;
@@ -313,8 +315,8 @@ export class AnswerWriter {
 }
 
 /**
- * The stored answer has a tool's error as `onError` has masked it for the page. The model needs the
- * real one to correct its call, and only the SDK's own messages have that.
+ * Restore the real tool errors from the SDK's `own` messages. The stored answer has them as
+ * `onError` masked them for the browser, but the model needs them to correct its calls.
  */
 function withRealErrors(messages: ModelMessage[], own: readonly ModelMessage[]): ModelMessage[] {
   const isError = (part: any) => part.output?.type.startsWith("error-");
@@ -356,7 +358,7 @@ function withSteps(stream: ReadableStream<UIMessageChunk>): ReadableStream<UIMes
   );
 }
 
-/** Keep the chunks that would end the texts and the reasoning that are being written. */
+/** Track the open text and reasoning parts in `ends`, each with the chunk that would end it. */
 function noteText(ends: Map<string, UIMessageChunk>, chunk: any): void {
   const [, kind, edge] = /^(text|reasoning)-(start|end)$/.exec(chunk.type) ?? [];
   const end = { type: `${kind}-end`, id: chunk.id } as UIMessageChunk;
@@ -365,7 +367,10 @@ function noteText(ends: Map<string, UIMessageChunk>, chunk: any): void {
   if (chunk.type === "reset-step") ends.clear();
 }
 
-/** If the SDK repeats a step, it passes the steering messages at the answer's end once more. */
+/**
+ * Return a function that drops the steering messages at the end of the answer, because the SDK
+ * passes them again when it repeats a step.
+ */
 function withoutNewSteering(answerId: string): (message: UIMessage) => UIMessage {
   return (message) => {
     if (!message.id.startsWith(answerId)) return message;
