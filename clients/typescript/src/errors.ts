@@ -145,7 +145,7 @@ const ADVICE: Record<string, string> = {
 export function parseError(status: number, body: string, requestId: string): ContextStoreError {
   let problem: Problem = {
     error: "",
-    message: `HTTP status ${status} came from no Context Store node. Check the URL and proxies.`,
+    message: `HTTP status ${status} is not from a Context Store node. Check the URL and proxies.`,
     details: {},
   };
   try {

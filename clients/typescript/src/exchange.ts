@@ -53,7 +53,7 @@ export function read<T>({ text }: Received): T {
     return JSON.parse(text);
   } catch {
     throw new ServerError(
-      "The response is no JSON. Check that the URL is that of a Context Store node.",
+      "The response is not JSON. Check that the URL is that of a Context Store node.",
     );
   }
 }
@@ -110,7 +110,7 @@ export class Exchange {
       const { username, password } = new URL(url);
       // `fetch` rejects such URLs, and errors would quote the password.
       if (username || password) {
-        throw new TypeError("The URL of a node has no user or password. Give an apiKey instead.");
+        throw new TypeError("The URL must not contain a user or password. Give an apiKey instead.");
       }
     }
   }

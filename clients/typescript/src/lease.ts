@@ -130,7 +130,9 @@ export class Lease {
         hasNews = await this.renew();
         this.renewedAt = askedAt;
       } else {
-        console.warn("contextstore: A turn is given up: it wrote nothing for answerMs.");
+        console.warn(
+          `contextstore: Giving up a turn that wrote nothing for ${this.idleMs} ms (answerMs).`,
+        );
         await this.release("abandoned");
       }
     } catch (error) {

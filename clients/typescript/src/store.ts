@@ -115,7 +115,7 @@ export class Store {
     // Keys from files often end with a line break.
     const key = (options.apiKey ?? (ticket ? "" : variable("CONTEXTSTORE_API_KEY")))?.trim();
     if (key && /[^ -~]/.test(key)) {
-      throw new TypeError("The API key has characters that no key has. Copy it again.");
+      throw new TypeError("The API key contains invalid characters. Copy it again.");
     }
     const headers: Record<string, string> = key ? { Authorization: `Bearer ${key}` } : {};
     const ca = variable("CONTEXTSTORE_CA_CERT")?.trim();

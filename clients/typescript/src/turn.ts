@@ -373,7 +373,7 @@ export class Turn {
       throw new Stopped(STOPPED);
     }
     if (this.hasMovedOn) {
-      throw new TurnTaken("This answer was taken for abandoned, and the chat has gone on since.");
+      throw new TurnTaken("This answer was marked as abandoned, and the chat has moved on.");
     }
     await this.context.switchBranch({ head: newest.seq });
     if (draft) draft.ending = "abandoned";

@@ -477,7 +477,7 @@ def _embedding_metrics(embeddings: "Embeddings | None") -> Iterator[Metric]:
     yield counter("embeddings_done", "Messages that the model embedded.", counters.messages)
     yield counter(
         "embeddings_fallbacks",
-        "Searches of a context that only keywords served.",
+        "Searches of a context that fell back to keywords only.",
         counters.fallbacks,
     )
 

@@ -333,7 +333,7 @@ class EmbeddingOptions:
     )
     timeout_s: float = setting(
         0.5, group=EMBEDDINGS, unit="s", low=0.01, high=60,
-        reason="longest wait for the vector of a query; after it, keywords serve alone",
+        reason="longest wait for the vector of a query; after it, the search uses keywords only",
     )
 
 
