@@ -30,7 +30,8 @@ from context_operator.resources.spec import Cluster, Object
 from context_operator.stalls import TransientProblem
 
 APPLY_AGAIN_S = 60.0
-"""Time after which an object is applied again, in case someone has changed it."""
+"""How often the operator applies an unchanged Kubernetes object again, to undo edits that others
+may have made."""
 
 MONITORS = ("PodMonitor", "PrometheusRule")
 """The resource kinds of the Prometheus operator. Clusters also work if their CRDs are not
@@ -44,7 +45,8 @@ class Applies(Protocol):
 
 
 class Foreign(Exception):
-    """An object with the needed name belongs to another owner. The message says what to do."""
+    """A Kubernetes object that the operator wants to create already exists, and does not belong to
+    this cluster. The message tells the user what to do."""
 
 
 class Applier:
@@ -129,8 +131,9 @@ class Applier:
         return await self._each(wished)
 
     async def _fail_closed(self, cluster: Cluster, wished: list[tuple[bool, Object]]) -> None:
-        """If Kubernetes refuses a NetworkPolicy that does not exist yet, apply it without the
-        user's rules. The pods then admit only each other and the operator, not everybody."""
+        """Keep the pods protected if Kubernetes rejects a new NetworkPolicy, by applying it again
+        without the user's rules. Pods without any NetworkPolicy would accept connections from
+        everywhere."""
         for closed in access.closed_network_policies(cluster, self._operator_namespace):
             at = self._at(closed)
             body = next((one for is_on, one in wished if is_on and self._at(one) == at), None)
@@ -183,8 +186,9 @@ class Applier:
     async def stateful_set(
         self, cluster: Cluster, replicas: int, image: str, found: Object | None
     ) -> None:
-        """Apply the StatefulSet with this number of pods. `found` is the existing one. Raises
-        `KubeError`, `Foreign`."""
+        """Create or update the nodes' StatefulSet with `replicas` pods. `found` is the existing
+        StatefulSet, if any. Raises `KubeError`, or `Foreign` if the name belongs to another
+        owner."""
         if found is None:
             self._applied.pop(("StatefulSet", self._name), None)
         await self.apply(self._stateful_set(cluster, replicas, image, found))
@@ -227,8 +231,8 @@ class Applier:
                     await self._kube.patch("Pod", self._namespace, meta["name"], body)
 
     async def apply(self, body: Object) -> None:
-        """Apply an object, unless an equal one was applied a moment ago. Raises `Foreign`,
-        `KubeError`."""
+        """Create or update a Kubernetes object, unless the same content was applied within
+        `APPLY_AGAIN_S`. Raises `KubeError`, or `Foreign` if the name belongs to another owner."""
         key = body["kind"], body["metadata"]["name"]
         text = json.dumps(body, sort_keys=True)
         before, at = self._applied.get(key, ("", 0.0))
@@ -261,7 +265,8 @@ class Applier:
         return body["kind"], self._namespace, body["metadata"]["name"]
 
     def _is_ours(self, found: Object | None) -> bool:
-        """Whether the name is free, or the object was created for this cluster."""
+        """Return whether the operator may write a Kubernetes object: it does not exist yet (`found`
+        is None), or it was created for this cluster."""
         return found is None or names.is_ours(found, self._name)
 
 

@@ -1,4 +1,5 @@
-"""Takes the step that the planner has chosen, on the nodes or in Kubernetes."""
+"""Carries out the action that a reconcile has chosen, such as deleting a pod or moving replicas, by
+calling Kubernetes or the nodes."""
 
 import asyncio
 import logging
@@ -27,8 +28,8 @@ FENCED = (
     steps.RequestReplace,
     steps.TransferLeaders,
 )
-"""The steps that need an explicit check that no newer operator has taken over. They may touch only
-Kubernetes, which unlike the nodes does not reject an outdated operator."""
+"""The actions before which the operator asks the nodes whether a newer operator has replaced it.
+These actions change Kubernetes objects, and Kubernetes would not stop an outdated operator."""
 
 HAND_OVER_S = 20.0
 """How long the operator tries to move shard leaders off a pod before deleting it anyway. The node
@@ -36,8 +37,9 @@ hands over any remaining leadership as it stops."""
 
 
 class Executor:
-    """Carries out the planned steps for one cluster. `clock` is monotonic, and `now` returns RFC
-    3339. `crash` is a hook with which tests end the process after a step."""
+    """Carries out the operator's planned actions on one cluster, such as deleting a pod or moving
+    replicas. `clock` is monotonic, and `now` returns the current time as an RFC 3339 string.
+    `crash` lets tests end the process after an action."""
 
     def __init__(
         self,
@@ -60,8 +62,9 @@ class Executor:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Carry out the step in `outcome.decision`. Returns `outcome`, updated with the progress of
-        any replica moves. Raises `AdminError`, `KubeError`, `Foreign`."""
+        """Carry out the action that this reconcile has chosen (`outcome.decision`), such as
+        deleting a pod. Returns `outcome`, updated with the progress of any replica moves. Raises
+        `AdminError`, `KubeError` or `Foreign` if the action fails."""
         meta, step = cluster.metadata, outcome.decision.step
         if not isinstance(step, steps.TransferLeaders):
             self._hands_over = None
@@ -171,18 +174,17 @@ class Executor:
                 raise result
 
     async def _give_up_volume(self, cluster: Cluster, ordinal: int, *, is_forced: bool) -> None:
-        """Take the next step in deleting a pod and its volume. The claim's uid is first recorded in
-        an annotation, so that a restarted operator does not delete the new claim of the same name.
-
-        A forced deletion is safe. If the old pod still runs, its volume and node number differ from
-        the new pod's, and the cluster removes the old node.
-        """
+        """Delete a pod and its volume, so that the pod starts again with an empty one. This takes
+        several reconciles, and each call does the next part. With `is_forced`, do not wait for the
+        pod's machine to respond."""
         kube, meta = self._kube, cluster.metadata
         name = names.claim(meta.name, ordinal)
         claim = await kube.get("PersistentVolumeClaim", meta.namespace, name)
         uid = claim["metadata"]["uid"] if claim is not None else "none"
         meant = meta.annotations[names.REPLACE].partition("/")[2]
         if not meant:
+            # Record the claim's uid first, so that a restarted operator does not delete the new
+            # claim of the same name.
             await self._annotate(cluster, f"{ordinal}/{uid}")
         elif meant != uid:
             # The recorded claim is gone, so the request has been fulfilled.
@@ -193,6 +195,8 @@ class Executor:
             )
             pod = await kube.get("Pod", meta.namespace, names.pod(meta.name, ordinal))
             if pod is not None and (is_forced or "deletionTimestamp" not in pod["metadata"]):
+                # Force is safe. If the old pod still runs, its volume and node number differ from
+                # the new pod's, and the cluster removes the old node.
                 await self._delete_pod(
                     cluster, ordinal, pod["metadata"]["uid"], is_forced=is_forced
                 )

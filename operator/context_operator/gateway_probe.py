@@ -1,4 +1,5 @@
-"""Finds the state of a gateway: its Deployment, and what its pods say of their dependencies."""
+"""Checks a cluster's gateway: whether its pods are ready, and whether they can reach the nodes and
+the model server."""
 
 import asyncio
 

@@ -1,7 +1,8 @@
-"""Brings changes of `spec.inheritedMetadata` to the objects that exist already.
+"""Copies the labels and annotations in `spec.inheritedMetadata` to a cluster's existing objects.
 
-New objects get it from `names.inherit`. Claims, pods, Jobs, backups and most Secrets are never
-applied again, so they are patched. No pod restarts for that.
+The operator does not rewrite volume claims, pods, Jobs, backups and most Secrets after their
+creation, so it patches their metadata here. This restarts no pod. New objects get the metadata from
+`names.inherit`.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -23,11 +24,12 @@ class Inheritance:
         self._due = 0.0
 
     async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
-        """Patch the inherited labels and annotations when the spec or the pods change, and every
-        `APPLY_AGAIN_S`. Raises `KubeError`.
+        """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's objects, and
+        remove those no longer listed. Does nothing if this was done recently for the same spec and
+        pods. Raises `KubeError`.
 
-        Call this before applying any object. Applying overwrites the list of inherited keys without
-        removing the keys that a patch has set, so those would stay forever.
+        Call this before applying any object. An annotation records which keys were copied earlier,
+        and applying overwrites it, so the outdated keys could no longer be found.
         """
         # A new pod may have a new claim, from a template that cannot change.
         state = cluster.metadata.generation, [pod["metadata"]["uid"] for pod in pods]
@@ -41,7 +43,8 @@ class Inheritance:
         self._done_for, self._due = state, self._clock() + APPLY_AGAIN_S
 
     async def _objects(self, cluster: Cluster) -> AsyncIterator[tuple[str, Object]]:
-        """Yield the kind and metadata of each of the cluster's objects that may need a patch."""
+        """Yield the kind and metadata of each existing object that should carry the labels and
+        annotations in the cluster's `spec.inheritedMetadata`."""
         kube, name, namespace = self._kube, cluster.metadata.name, cluster.metadata.namespace
         for kind, labels in (
             ("PersistentVolumeClaim", names.selector(name)),
@@ -67,8 +70,8 @@ class Inheritance:
 
 
 def _changes(cluster: Cluster, kind: str, meta: Object) -> Object:
-    """Return the merge patch that updates an object's inherited labels and annotations. It is empty
-    if they are current."""
+    """Return the merge patch that brings an object's labels and annotations in line with the
+    cluster's `spec.inheritedMetadata`, or {} if they already are."""
     wanted = names.inherit(cluster, is_owned=kind == "Pod" or bool(meta.get("ownerReferences")))
     record = (meta.get("annotations") or {}).get(names.INHERITED, "").split()
     template = cluster.spec.pod_template

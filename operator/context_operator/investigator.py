@@ -1,8 +1,8 @@
 """Finds out why pods are missing or not running, and prompts Kubernetes to retry creating them.
 
-A missing pod is created as a dry run to get the error. The StatefulSet's `FailedCreate` event has
-the same text, but it outlives its cause, and Kubernetes drops an object's events after the first
-25.
+To learn why a pod is missing, the operator tries to create it as a dry run and reads the error. The
+StatefulSet's events are unreliable for this: they may describe a problem that is already solved,
+and Kubernetes drops new ones after the first 25.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,7 +32,7 @@ again."""
 
 class Investigator:
     """Finds out why the pods of one cluster are not running. `clock` is monotonic, and `now`
-    returns RFC 3339."""
+    returns the current time as an RFC 3339 string."""
 
     def __init__(
         self, kube: KubeClient, clock: Callable[[], float], now: Callable[[], str]

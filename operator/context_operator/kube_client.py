@@ -147,8 +147,8 @@ class KubeClient:
         return True
 
     async def apply(self, body: Object) -> Object:
-        """Server-side apply. Conflicts are overridden, because only the operator should write these
-        fields. Returns the resulting object."""
+        """Create or update an object with server-side apply, and return the result. Overwrites the
+        given fields even if another tool has set them."""
         meta = body["metadata"]
         query = [("fieldManager", FIELD_MANAGER), ("force", "true")]
         path = _path(body["kind"], meta["namespace"], meta["name"])

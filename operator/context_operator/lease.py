@@ -23,17 +23,20 @@ from context_operator.resources.spec import Object
 logger = logging.getLogger("contextstore.operator")
 
 LEASE_S = 12
-"""Time without a renewal after which another operator takes over."""
+"""How long the active operator's Lease must go without renewal before a standby operator takes
+over."""
 
 HOLD_S = 8.0
-"""Time without a renewal after which the holder stops."""
+"""How long the active operator keeps working when it cannot renew its Lease. This is shorter than
+`LEASE_S`, so it stops before another operator takes over."""
 
 TRY_S = 2.0
 """The interval between attempts to acquire or renew the Lease."""
 
 
 class Lease:
-    """One operator's claim to a Lease. `holder` is its unique name; `clock` is monotonic."""
+    """Acquires and renews the Kubernetes Lease that makes this operator the only active one.
+    `holder` is this operator's unique name, and `clock` is monotonic."""
 
     def __init__(
         self, kube: KubeClient, namespace: str, name: str, holder: str, clock: Callable[[], float]
@@ -41,11 +44,11 @@ class Lease:
         self._kube, self._namespace, self._name = kube, namespace, name
         self._holder, self._clock = holder, clock
         self._seen: tuple[Object, float] = ({}, 0.0)
-        """The last seen state of another holder's Lease, and when it was first seen."""
+        """The Lease's spec as another operator last wrote it, and when this operator first saw that
+        version. Used to measure how long the Lease has gone without renewal."""
         self._deadline = -inf
-        """When this operator must stop unless it renews the Lease. It counts from the start of the
-        last successful renewal, because another operator may see that write long before the
-        response arrives."""
+        """The time on the monotonic clock at which this operator must stop working, unless it has
+        renewed its Lease by then."""
 
     async def acquire(self) -> None:
         """Wait until this operator holds the Lease."""
@@ -61,7 +64,8 @@ class Lease:
         )
 
     async def hold(self) -> None:
-        """Renew the Lease. Returns when it is lost, even while a renewal hangs."""
+        """Keep renewing the Lease, and return as soon as it is lost. A hanging request does not
+        delay the return."""
         with suppress(TimeoutError):
             while (left_s := self._deadline - self._clock()) > 0:
                 async with asyncio.timeout(left_s):
@@ -72,7 +76,7 @@ class Lease:
         )
 
     async def release(self) -> None:
-        """Let another operator take over at once."""
+        """Give up the Lease, so that a standby operator can take over at once."""
         try:
             found = await self._kube.get("Lease", self._namespace, self._name)
             if found is not None and found["spec"].get("holderIdentity") == self._holder:
@@ -104,6 +108,8 @@ class Lease:
                 extra={"event": "lease_not_renewed"},
             )
             return False
+        # Count from before the request, because another operator may see the write long before the
+        # response arrives here.
         self._deadline = began + HOLD_S
         return True
 
@@ -115,7 +121,8 @@ class Lease:
         return self._clock() >= self._seen[1] + LEASE_S
 
     async def _write(self, found: Object, holder: str) -> None:
-        """Change the Lease, unless it has changed since it was read."""
+        """Write `holder` and the current time to the Lease. Raises `KubeError` if someone else has
+        changed the Lease since `found` was read."""
         spec = self._body(holder)["spec"]
         if found["spec"].get("holderIdentity") != holder:
             changes = found["spec"].get("leaseTransitions", 0) + 1

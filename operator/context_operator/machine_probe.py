@@ -11,8 +11,8 @@ from context_operator.resources.spec import Cluster, Object
 
 
 class MachineProbe:
-    """Tests for a free machine by scheduling a probe pod. The pod exists only while the cluster
-    needs a machine."""
+    """Tests whether Kubernetes has a spare machine for a node whose own machine is lost, by trying
+    to schedule a temporary pod."""
 
     def __init__(self, kube: KubeClient) -> None:
         self._kube = kube
@@ -20,9 +20,9 @@ class MachineProbe:
         self._may_exist = True
 
     async def look(self, cluster: Cluster, template: Object | None) -> bool:
-        """Return whether a probe pod built from `template` has started on a machine that runs none
-        of the cluster's nodes. Creates the pod if needed, or deletes it if `template` is None.
-        Raises `KubeError`."""
+        """Return whether Kubernetes has a spare machine for one of the cluster's nodes. The first
+        call creates a test pod from `template`, and later calls check whether it has started. Pass
+        None to delete the test pod. Raises `KubeError`."""
         if template is None and not self._may_exist:
             return False
         meta = cluster.metadata

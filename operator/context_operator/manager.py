@@ -23,7 +23,7 @@ from context_operator.resources.spec import parse_policy
 logger = logging.getLogger("contextstore.operator")
 
 SCAN_S = 30.0
-"""Interval between scans for clusters, in case an event was lost."""
+"""How often the operator lists all ContextClusters, in case it has missed a watch event."""
 
 KINDS = "ContextCluster", "ContextPolicy", "ContextKey", "ContextBackup"
 
@@ -151,15 +151,15 @@ class Manager:
         self._loops: dict[Key, _ClusterLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._conditions: dict[str | None, list[tuple[str, ...]]] = {}
-        """The resources' conditions from the last successful scan of each namespace. They are kept
-        so that a failed scan does not resolve an alert."""
+        """The status conditions of the custom resources in each namespace, for the operator's
+        metrics. If listing a namespace fails, its old values stay, so that alerts keep firing."""
         self._scanned_at: float | None = None
         """When the last scan for clusters ended. None while this operator is on standby."""
         self.metrics = Metrics()
         self.metrics.oldest.set_function(self.oldest_reconcile_s)
 
     def wake(self, namespace: str, name: str) -> None:
-        """Begin a reconcile of a cluster, which may be new."""
+        """Trigger a reconcile of a cluster, and start managing the cluster if it is new."""
         if (namespace, name) not in self._loops:
             self._start(namespace, name)
         self._loops[namespace, name].wake()
@@ -176,8 +176,9 @@ class Manager:
             loop.policies_changed()
 
     def oldest_reconcile_s(self) -> float:
-        """Return the longest time since any cluster was last reconciled, or since the last scan.
-        Returns 0 before `run`. The liveness probe uses this to detect a hang."""
+        """Return the seconds since the operator's most overdue loop last finished a round: a
+        cluster's reconcile, or the search for new clusters. The liveness probe uses this to detect
+        a hang. Returns 0 until `run` is called."""
         if self._scanned_at is None:
             return 0.0
         now = self._environment.clock()
@@ -226,7 +227,8 @@ class Manager:
         self._scanned_at = self._environment.clock()
 
     async def _read_conditions(self, namespace: str | None) -> list[tuple[str, ...]]:
-        """Return the labels of `Metrics.conditions` for all our resources."""
+        """List the status conditions of the operator's custom resources, as metric labels:
+        (namespace, cluster, kind, name, condition type, status)."""
         found: list[tuple[str, ...]] = []
         for kind in KINDS:
             for value in await self._environment.kube.list(kind, namespace):

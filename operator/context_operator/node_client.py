@@ -19,12 +19,12 @@ SELF_TIMEOUT_S, VIEW_TIMEOUT_S = 3.0, 5.0
 STEP_TIMEOUT_S = 20.0
 
 NODES_MAX, SHARDS_MAX = 200, 1100
-"""Limits on the cluster size that a node may report, somewhat above the real maximum. Planning time
-grows with nodes times shards, and blocks all other clusters."""
+"""The operator ignores a node that reports more nodes or shards than this, which no real cluster
+has. Planning for such a bogus report would take so long that it delayed all other clusters."""
 
 VIEWS_AT_ONCE_MAX = 16
-"""Maximum number of parallel requests for the view of the cluster. Each may hold a response of
-`admin_client.RESPONSE_BYTES_MAX`."""
+"""How many nodes the operator asks for the cluster's state at the same time. This bounds its
+memory, because each response may have several megabytes."""
 
 
 class OperatorAdmin(balancer.ShardAdmin, Protocol):
@@ -45,8 +45,9 @@ class OperatorAdmin(balancer.ShardAdmin, Protocol):
 class NodeClient:
     """The operator's connections to the nodes of one cluster. Call `close` when done.
 
-    Requests carry the API `key`, and changes also the fencing token `epoch`. Addresses are URLs.
-    With HTTPS, a node's certificate must be valid for `host` and signed by a CA in `trust` (PEM).
+    `key` is the operator's API key. `epoch` is a fencing token, with which nodes reject changes
+    from an operator that was replaced. Addresses are URLs. With HTTPS, a node's certificate must be
+    valid for `host` and signed by a CA in `trust` (PEM).
     """
 
     def __init__(self, key: str, epoch: int, trust: str = "", host: str = "") -> None:
@@ -127,8 +128,10 @@ class NodeClient:
         return best
 
     def raise_epoch_above(self, epoch: int) -> None:
-        """Raise this client's fencing token above `epoch`. Tokens come from the clock, so an
-        earlier operator on a machine with a faster clock may have used a higher one."""
+        """Make this operator's fencing token higher than `epoch`, the highest that the nodes have
+        seen, so that they accept its changes."""
+        # Tokens are start times, so an earlier operator with a fast clock may have used a higher
+        # one.
         if epoch >= self._epoch:
             self._epoch = epoch + 1
             for admin in self._open.values():
@@ -162,9 +165,9 @@ class NodeClient:
 
 
 def _is_enough(view: ClusterView) -> bool:
-    """Return whether a view is complete, so that no other node need be asked: all nodes are alive,
-    or every shard has a leader. The latter suffices because nodes ask each other about nodes that
-    they cannot reach."""
+    """Return whether one node's report on the cluster is good enough that the other nodes' reports
+    are not needed. That is so if it shows all nodes alive, or a leader for every shard."""
+    # Leaders suffice, because nodes ask each other about the nodes that they cannot reach.
     is_led = bool(view.shards) and all(shard.leader is not None for shard in view.shards)
     return is_led or _reached(view) == len(view.nodes)
 

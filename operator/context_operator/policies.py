@@ -1,7 +1,8 @@
-"""Copies the ContextPolicies of one cluster to its nodes, and reports their state.
+"""Copies the ContextPolicy resources of one cluster to its nodes, and writes to each resource's
+status whether the nodes accepted it.
 
-The nodes validate a policy before it is stored, and their response becomes its status. Only
-policies that came from a resource are ever deleted; the ConfigMap NAME-policies has their names.
+Deleting a resource deletes its policy from the nodes. Policies that apps created through the API
+are left alone; the ConfigMap `<cluster>-policies` lists the ones that came from resources.
 """
 
 import logging
@@ -27,15 +28,15 @@ from context_operator.stalls import TransientProblem
 logger = logging.getLogger("contextstore.operator")
 
 LOOK_AGAIN_S, BUSY_S, SILENT_S = 30.0, 1.0, 5.0
-"""Time until the policies are read again: when all is done, while something is pending, and while
-no node responds."""
+"""The seconds between two syncs of the ContextPolicies to the nodes: when all nodes have them,
+while some are still loading them, and while no node responds."""
 
 EXTERNAL_STRATEGIES = frozenset({"summarize", "webhook"})
-"""The compaction strategies that call an external service, and so can fail."""
+"""The policy strategies that shorten a window by calling a model or a webhook, and so can fail."""
 
 
 class PolicyKeeper:
-    """Syncs the ContextPolicies of one cluster to its nodes. Its own state is only a cache."""
+    """Copies the ContextPolicy resources of one cluster to its nodes, and updates their status."""
 
     def __init__(
         self,
@@ -49,11 +50,13 @@ class PolicyKeeper:
         self._clock, self._now = clock, now
         self._due = 0.0
         self._is_outdated = False
-        """Whether a policy changed since the last reconcile began to read them."""
+        """Whether a ContextPolicy has changed since the last sync to the nodes began, so that
+        another sync is needed."""
         self._default = ""
         """The value of `spec.defaults.policyRef` when the policies were last read."""
         self.problems: list[str] = []
-        """Error messages about `spec.defaults.policyRef`."""
+        """Error messages for the cluster's status, if the default policy in
+        `spec.defaults.policyRef` does not exist."""
 
     def forget(self) -> None:
         """Read the policies again in the next reconcile."""
@@ -172,8 +175,9 @@ class PolicyKeeper:
     async def _put(
         self, admin: OperatorAdmin, policy: ContextPolicy
     ) -> "AcceptedPolicy | str | None":
-        """Send a policy to the nodes. Returns their response, the reason of a rejection, or None if
-        they cannot take it now. Raises `AdminError` if they do not respond."""
+        """Send a policy to the cluster. Returns an `AcceptedPolicy` on success, the error message
+        if the policy is rejected, or None after a temporary failure. Raises `AdminError` if the
+        node does not respond."""
         try:
             response: Any = await admin.put_policy(
                 policy.metadata.name, policy.spec.body(policy.metadata.name)
@@ -244,8 +248,8 @@ class PolicyKeeper:
 
 @dataclass(frozen=True, slots=True)
 class AcceptedPolicy:
-    """The nodes' response to an accepted policy: its generation, and when it was first stored (RFC
-    3339)."""
+    """The nodes' confirmation that they have stored a policy, with its version number
+    (`generation`) and the time when it was first stored (RFC 3339)."""
 
     generation: int
     created_at: str
@@ -253,8 +257,8 @@ class AcceptedPolicy:
 
 
 def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
-    """Keep only the report of the newest node of each name. Two nodes share a name while a pod's
-    volume is being replaced."""
+    """Drop the policy reports of nodes that have been replaced. After a pod gets a new volume, its
+    old and its new node are both listed under the pod's name for a while."""
     by_name = {one.name: one for one in sorted(reports, key=lambda one: one.node)}
     return list(by_name.values())
 
@@ -348,8 +352,9 @@ def policy_status(
 
 
 def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) -> Object:
-    """Build one node's entry in a policy's status. Nodes and Kubernetes count generations
-    separately: the nodes' generation `stored` corresponds to the resource's `accepted`."""
+    """Build the entry in a ContextPolicy's status that says whether one node has loaded the
+    policy's latest valid version. `stored` is that version's number on the nodes, and `accepted`
+    its `metadata.generation` in Kubernetes."""
     # Policies are stored in the shards, so a node without replicas has nothing to load.
     is_current = report.policies.get(policy, 0) >= stored or not report.replicas
     return {
@@ -360,7 +365,8 @@ def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) 
 
 
 def _working(policy: str, reports: list[NodePolicies]) -> tuple[bool, str, str]:
-    """Return the status, reason and message of a policy's `Working` condition."""
+    """Return the status, reason and message of a policy's `Working` condition, which says whether
+    the calls to its summary model or webhook succeed."""
     if errors := [one.errors[policy] for one in reports if policy in one.errors]:
         return False, "CompactionFailing", errors[0]
     return True, "NoFailures", "No node reports a failure."

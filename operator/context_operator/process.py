@@ -30,16 +30,17 @@ from context_operator.reconciler import OperatorEnvironment
 logger = logging.getLogger("contextstore.operator")
 
 STALE_S = 300.0
-"""Age of the oldest reconcile above which the operator counts as stuck, and the liveness probe
-fails."""
+"""If a cluster has not been reconciled for this long, the operator counts as stuck and fails its
+liveness probe."""
 
 CRASHES = "CONTEXTSTORE_OPERATOR_CRASHES"
-"""An environment variable for tests that names a folder. If it is set, the operator restarts once
-at each crash point, and records that with a file in the folder."""
+"""An environment variable with which tests make the operator crash and restart once at each marked
+point in its code. The value is a folder, in which a file records each point that has had its
+crash."""
 
 HANGS = "CONTEXTSTORE_OPERATOR_HANGS"
-"""An environment variable for tests that names a folder. The operator hangs at a crash point if the
-folder has a file with the point's name."""
+"""An environment variable with which tests freeze the operator at a marked point in its code. The
+value is a folder, in which the test creates a file named after that point."""
 
 
 @click.command("operator")
@@ -190,7 +191,8 @@ async def until_stopped(stop: asyncio.Event, *parts: Coroutine[Any, Any, None]) 
 
 
 async def watch(manager: Manager, namespaces: tuple[str, ...] | None, stop: asyncio.Event) -> None:
-    """Wake the manager when objects change."""
+    """Watch Kubernetes until `stop` is set, and trigger a cluster's reconcile whenever one of its
+    resources changes."""
     logger.info(
         "managing clusters in %s",
         "all namespaces" if namespaces is None else ", ".join(namespaces),

@@ -17,8 +17,8 @@ namespace."""
 
 
 def with_pull_secrets(cluster: Cluster, secrets: Sequence[str]) -> Cluster:
-    """Return the cluster with its copies of the operator's pull `secrets` added to
-    `imagePullSecrets`."""
+    """Return a copy of the cluster whose `imagePullSecrets` also include the operator's registry
+    credentials (`secrets`), under the names that they have in the cluster's namespace."""
     added = [{"name": names.pull_secret(cluster.metadata.name, name)} for name in secrets]
     spec = replace(cluster.spec, image_pull_secrets=[*cluster.spec.image_pull_secrets, *added])
     return replace(cluster, spec=spec)

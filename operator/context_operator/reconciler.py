@@ -67,12 +67,12 @@ from context_operator.stopwatch import Stopwatch
 logger = logging.getLogger("contextstore.operator")
 
 AGAIN_S, BUSY_S, IDLE_S = 0.3, 1.5, 15.0
-"""The pause before the next reconcile: after a step, while work is pending, and when idle. A watch
-event ends the pause early."""
+"""The seconds until a cluster's next reconcile: after the operator has changed something, while it
+waits for something, and when there is nothing to do. A watch event ends the pause early."""
 
 JOB_S = 3.0
-"""The pause between reconciles while a backup or a restore runs. Jobs are polled, because kopf
-would watch every Job in Kubernetes."""
+"""The pause between reconciles while a backup or restore Job runs. The operator polls these Jobs,
+because a kopf watch would receive all Jobs of all other programs too."""
 
 
 @dataclass(slots=True)
@@ -96,7 +96,8 @@ class OperatorEnvironment:
     assigns_user: bool = False
     """Whether Kubernetes assigns the user and group of pods, as OpenShift does."""
     pull_secrets: tuple[str, ...] = ()
-    """Image pull secrets in `operator_namespace`, for clusters that name none."""
+    """The names of the operator's own image pull secrets. Clusters without `imagePullSecrets` get
+    copies of them."""
 
 
 @dataclass(slots=True)
@@ -113,11 +114,12 @@ class _ClusterState:
     """Everything that a reconcile has read and derived before it plans."""
 
     cluster: Cluster
-    """The ContextCluster with the operator's adjustments, such as inherited pull secrets."""
+    """The ContextCluster as this reconcile uses it. It may differ from what the user wrote, for
+    example by including the operator's image pull secrets."""
     identity_map: Object
     credentials: Credentials | None
-    """The cluster's credentials. None if the cluster is paused or they could not be prepared, in
-    which case no step may be taken."""
+    """The cluster's API keys and certificates. None if the cluster is paused or they could not be
+    prepared; the operator then does not scale, restart or repair the cluster."""
     stateful_set: Object | None
     pods: list[Object]
     claims: list[Claim]
@@ -173,8 +175,9 @@ class ClusterReconciler:
         """The client for the cluster's nodes. It is replaced when the operator's credentials
         change."""
         self._has_read_epoch = False
-        """Whether the cluster's epoch (its fencing token) has been read. Nodes reject steps with an
-        older epoch, so this operator must first raise its own."""
+        """Whether this operator has read the highest fencing token that the nodes have seen, and
+        raised its own above it. Until then the nodes might reject its changes as those of an
+        outdated operator."""
         self._lacking, self._failing = Stopwatch(clock), Stopwatch(clock)
         self._investigator = Investigator(self._kube, clock, now)
         self._stalls = StallTimer(clock)
@@ -209,8 +212,9 @@ class ClusterReconciler:
     # --- the phases of a reconcile ------------------------------------------------------------
 
     async def _gather_state(self, resource: Object) -> tuple[_ClusterState, list[str]]:
-        """Gather the cluster's state from Kubernetes and the nodes, and return it with any error
-        messages. Also prepares the credentials, because the nodes respond only with those."""
+        """Read the cluster's state from Kubernetes and the nodes, and return it with any error
+        messages. First creates or renews the cluster's credentials, which the operator needs to
+        call the nodes."""
         stateful_set = await self._kube.get("StatefulSet", self._namespace, self._name)
         cluster = with_restart(parse_cluster(resource), stateful_set)
         inherited = () if cluster.spec.image_pull_secrets else self._environment.pull_secrets
@@ -255,7 +259,8 @@ class ClusterReconciler:
         return state, errors
 
     async def _act(self, state: _ClusterState, progress: _Progress) -> None:
-        """Deliver the credentials, apply the cluster's objects, and take the planned step."""
+        """Make this reconcile's changes: deliver credentials to pods and apps, apply the cluster's
+        Kubernetes objects, and carry out the chosen action, such as restarting a pod."""
         cluster, observed, credentials = state.cluster, state.observed, state.credentials
         if state.stateful_set is not None and not state.desired.paused:
             progress.errors += await self._applier.budget(cluster, observed)
@@ -299,7 +304,8 @@ class ClusterReconciler:
         await self._rotate_secret(cluster, observed)
 
     async def _take_step(self, state: _ClusterState, progress: _Progress) -> None:
-        """Take the planned step, finalize an upgrade that is due, and sync the policies."""
+        """Carry out the action that this reconcile has chosen, such as restarting a pod. Then turn
+        on a new version's features if that is due, and send the ContextPolicies to the nodes."""
         cluster, observed, admin = state.cluster, state.observed, state.admin
         progress.outcome = await self._executor.take(
             cluster, observed, self._nodes, admin, progress.outcome
@@ -322,7 +328,8 @@ class ClusterReconciler:
         progress.outcome = replace(progress.outcome, backups=backups)
 
     async def _report(self, state: _ClusterState, progress: _Progress) -> Result:
-        """Diagnose any problems, write the status and events, and choose the next pause."""
+        """Diagnose the cluster's problems, write its status and events, and return how long to wait
+        before the next reconcile."""
         cluster, desired, observed = state.cluster, state.desired, state.observed
         errors, lack = progress.errors, find_shortfall(observed)
         # The reasons in SILENCE share one timer, so alternating between them does not restart it.
@@ -357,10 +364,11 @@ class ClusterReconciler:
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> tuple[Object, Credentials | None, list[str]]:
-        """Create or update the identity ConfigMap and the credentials, and connect to the nodes.
+        """Make sure that the cluster has an id and credentials, and connect to its nodes. Changes
+        nothing if the cluster is paused.
 
-        Returns the ConfigMap, the credentials and error messages. The credentials are None if no
-        step may be taken. Changes nothing for a paused cluster.
+        Returns the ConfigMap with the id, the credentials, and error messages. The credentials are
+        None if the cluster is paused or they could not be prepared.
         """
         identity_map: Object = {"data": {}}
         try:
@@ -449,7 +457,8 @@ class ClusterReconciler:
         return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
     def _pods_to_cover(self, pods: list[Object], claims: list[Claim]) -> int:
-        """Return how many replicas a StatefulSet needs to cover all existing volumes and pods."""
+        """Return how many pods a recreated StatefulSet needs so that no existing pod or data volume
+        is left out: the highest ordinal plus one."""
         ordinals = [
             *(claim.ordinal for claim in claims if not claim.is_blank),
             *(names.parse_ordinal(self._name, pod["metadata"]["name"]) for pod in pods),
@@ -510,8 +519,9 @@ class ClusterReconciler:
         return found
 
     async def _pin_image(self, cluster: Cluster, identity_map: Object) -> None:
-        """Record the default image in the identity ConfigMap before any pod runs it, so that
-        upgrading the operator does not upgrade the cluster."""
+        """If the spec names no image, save the operator's current default in the cluster's
+        ConfigMap. The cluster keeps that image, so upgrading the operator does not upgrade the
+        nodes."""
         data = identity_map.setdefault("data", {})
         is_needed = cluster.spec.image is None and cluster.spec.version is None
         image = identity.default_image(cluster, identity_map) or (
@@ -542,7 +552,8 @@ class ClusterReconciler:
     # --- credentials and volumes --------------------------------------------------------------
 
     async def _connect(self, access: NodeAccess) -> None:
-        """Use these credentials for the nodes from now on."""
+        """Create a new client for calling the nodes if the operator's API key or trusted CAs have
+        changed."""
         if access != self._access:
             await self.close()
             host = names.host(self._name, self._namespace, 0)
@@ -600,7 +611,8 @@ class ClusterReconciler:
 
 
 def _plan(state: _ClusterState, errors: list[str]) -> ReconcileOutcome:
-    """Choose the step of this reconcile, and return it as the initial outcome."""
+    """Choose the action that this reconcile will take, such as adding pods. Returns it in a new
+    `ReconcileOutcome`, to which the later phases add their results."""
     if state.credentials is not None or state.desired.paused:
         decision = plan.plan(state.desired, state.observed)
     else:

@@ -13,7 +13,8 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Meta
 
 WAIT_S = 300.0
-"""How long a restored resource waits for its Secrets and ConfigMaps to be restored too."""
+"""When a tool such as Velero restores a namespace, how long the operator waits for the saved
+Secrets and ConfigMaps before it goes on without them."""
 
 
 def is_recreated(cluster: Cluster, now: str) -> bool:
@@ -25,16 +26,18 @@ def is_recreated(cluster: Cluster, now: str) -> bool:
 
 
 def is_recent(meta: Meta, now: str) -> bool:
-    """Whether a resource was created within `WAIT_S`."""
+    """Return whether a resource is so new that, if it came from a backup of the namespace, its
+    Secrets may still be on their way."""
     return age_s(meta.creation_timestamp, now) < WAIT_S
 
 
 async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
-    """Return a status message while a restored cluster waits for an object that cannot be
-    regenerated. Any other cluster is annotated with its uid, so that a restored copy can be
-    recognized later. Raises `KubeError`."""
+    """Check whether a cluster that a tool such as Velero is restoring still lacks one of its saved
+    Secrets or ConfigMaps. Returns a status message that names the object, or an empty string if
+    there is nothing to wait for. Raises `KubeError`."""
     meta, spec = cluster.metadata, cluster.spec
     if not is_recreated(cluster, now):
+        # A restored copy keeps this annotation but gets a new uid, which is how it is recognized.
         if meta.annotations.get(names.SEEN_AS) != (mark := f"{meta.name}/{meta.uid}"):
             body = {"metadata": {"annotations": {names.SEEN_AS: mark}}}
             with suppress(KubeError):  # The cluster runs without the mark.
@@ -53,8 +56,9 @@ async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
 
 
 def waiting_for(what: str, annotation: str) -> str:
-    """Return the status message of a restored resource that waits for the object `what`. Removing
-    `annotation` ends the wait."""
+    """Return the status message for a resource that came from a backup of the namespace, and waits
+    for the object `what` to be restored too. It tells the user to remove `annotation` to skip the
+    wait."""
     return (
         f"This resource is a saved copy, so it waits up to {WAIT_S / 60:.0f} minutes for {what} to"
         f" be restored. To go on without it, remove the annotation {annotation}."
@@ -62,7 +66,9 @@ def waiting_for(what: str, annotation: str) -> str:
 
 
 def new_cluster_id() -> str:
-    """Generate a cluster id. Every start on empty volumes needs a new id. Otherwise the empty
-    cluster would pass for the lost one in the archive and the backups, and its retention would
-    delete the good backups."""
+    """Generate a random id for a cluster that starts with empty volumes.
+
+    Never reuse the id of a cluster that has lost its data. The empty cluster would treat the old
+    archive and backups as its own, and eventually delete the good backups as outdated.
+    """
     return secrets.token_hex(16)

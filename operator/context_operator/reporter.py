@@ -32,18 +32,19 @@ possible a moment later."""
 
 
 class Reporter:
-    """Writes the status and events of one cluster. Events come from changes of the status, so they
-    do not repeat. `clock` is monotonic, and `now` returns RFC 3339."""
+    """Writes the status of one ContextCluster, and creates Kubernetes events when that status
+    changes. `clock` is monotonic, and `now` returns the current time as an RFC 3339 string."""
 
     def __init__(
         self, kube: KubeClient, clock: Callable[[], float], now: Callable[[], str]
     ) -> None:
         self._kube, self._clock, self._now = kube, clock, now
         self._step = ""
-        """The message of the last event about a step, kept to avoid duplicates."""
+        """The message of the last Kubernetes event about the operator's work, such as "Restarting
+        pod 2." Kept so that the event is not repeated."""
         self._rejection: tuple[str, float] = ("", 0.0)
-        """Why a requested change is blocked, and since when. The time is set to infinity once the
-        warning has been created."""
+        """The reason why a change such as a scale-down is blocked, and since when. Used to create
+        one warning event if it stays blocked."""
         self._services = service_health.Transitions()
         self._missing_kinds: set[str] = set()
 
@@ -83,7 +84,8 @@ class Reporter:
             await self.event(cluster, *event)
 
     async def report_missing_kinds(self, cluster: Cluster, kinds: set[str]) -> None:
-        """Warn once about each kind of monitor that cannot be created."""
+        """Create one warning event for each monitoring resource, such as a PodMonitor, that cannot
+        be created because its CRD is not installed."""
         for kind in sorted(kinds - self._missing_kinds):
             self._missing_kinds.add(kind)
             sentence = (
@@ -153,11 +155,13 @@ class Reporter:
         if reason != self._rejection[0]:
             self._rejection = reason, self._clock()
         elif reason and self._clock() >= self._rejection[1] + REFUSED_S:
+            # With an infinite start time, the warning is never due again.
             self._rejection = reason, float("inf")
             await self.event(cluster, "Warning", reason, sentence)
 
     async def event(self, cluster: Cluster, kind: str, reason: str, sentence: str) -> None:
-        """Create an event of the resource and log it. `kind` is Normal or Warning."""
+        """Create a Kubernetes event on the ContextCluster, and log it. `kind` is Normal or
+        Warning."""
         about = "ContextCluster", cluster.metadata
         await create_event(self._kube, about, kind, reason, sentence, self._now())
 

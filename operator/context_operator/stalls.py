@@ -1,7 +1,7 @@
 """Decides when a problem has lasted long enough to mark the cluster as `Stalled`, which means that
 the user must act.
 
-The timers restart with each change of the spec, so a rollback never inherits a stall.
+The timers restart whenever the spec changes, so that the user's fix gets time to work.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,7 +21,8 @@ class TransientProblem(str):
 
 
 class StallTimer:
-    """Times the problems of one cluster. `clock` is monotonic."""
+    """Measures how long a cluster's problems have lasted, to decide when its status should ask the
+    user to act. `clock` is monotonic."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._cause, self._errors, self._full = (Stopwatch(clock) for _ in range(3))
@@ -34,8 +35,9 @@ class StallTimer:
         errors: Sequence[str],
         lack: Diagnosis | None,
     ) -> ReconcileOutcome:
-        """Return `outcome` with the problems that have lasted long enough to be reported, or to
-        mark the cluster as `Stalled`."""
+        """Add lasting problems to a reconcile's results (`outcome`), and return them. A pod that
+        does not run (`cause`), repeated `errors` and a full disk (`lack`) each set the cluster's
+        `Stalled` condition after a delay."""
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
         if cause is not None and lasted_s >= cause.report_s:
             outcome = replace(outcome, cause=cause)
@@ -52,9 +54,9 @@ class StallTimer:
 
 
 def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
-    """Return how many seconds the problem `reason` has lasted under the current spec. A problem
-    that is already reported as `Stalled` counts as very old, so that a restarted operator does not
-    clear it."""
+    """Return for how many seconds the cluster has had the problem `reason` since its spec last
+    changed. Returns a huge number if the status already shows the problem as `Stalled`, so that
+    this condition survives a restart of the operator."""
     generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
     lasted_s = stopwatch.read(reason and f"{reason} {generation}")
     is_known = (stalled.get("reason"), stalled.get("observedGeneration")) == (reason, generation)

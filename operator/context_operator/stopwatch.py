@@ -1,17 +1,20 @@
-"""Measures for how long something has been the same."""
+"""A stopwatch with which the operator measures how long a problem, such as an unready pod, has
+lasted."""
 
 from collections.abc import Callable
 
 
 class Stopwatch:
-    """Measures how long a value has stayed the same. `clock` is monotonic."""
+    """Measures how long a state, such as an error, has lasted. The caller names the current state
+    in each call of `read`, and a different name restarts the count. `clock` is monotonic."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock, self._what, self._since = clock, "", clock()
 
     def read(self, what: str) -> float:
-        """Record `what` as the current value, and return the seconds since the value last changed.
-        Returns 0 for an empty value."""
+        """Return for how many seconds consecutive calls have passed the same `what`, such as the
+        name of an error. A different string restarts the count. An empty string means that there is
+        nothing to time, and returns 0."""
         if what != self._what:
             self._what, self._since = what, self._clock()
         return self._clock() - self._since if what else 0.0

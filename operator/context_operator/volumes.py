@@ -1,6 +1,8 @@
-"""Brings the volume claims of a cluster, and their template, in line with `spec.storage`.
+"""Applies changes of `spec.storage` to a cluster's volume claims, and to the StatefulSet's template
+for new claims.
 
-`planning/storage.py` decides. No claim that ever had a volume is deleted here.
+`planning/storage.py` decides which claims must change. A claim that ever had a volume is never
+deleted here.
 """
 
 import asyncio
@@ -22,11 +24,9 @@ StatefulSet."""
 async def keep_template(
     kube: KubeClient, applier: Applier, cluster: Cluster, seen: Object, image: str
 ) -> bool:
-    """Replace the StatefulSet if its claim template is outdated, because that cannot be changed.
-    Returns whether the template is current. Raises `KubeError`.
-
-    Pods and claims stay. After an interruption, the planner creates the missing StatefulSet.
-    """
+    """Recreate the StatefulSet if the storage size or class has changed, because Kubernetes does
+    not allow editing its volume claim template. Pods and volumes stay. Returns whether the template
+    is now up to date. Raises `KubeError`."""
     if not storage.has_outdated_template(seen, cluster.spec.storage):
         return True
     at = "StatefulSet", cluster.metadata.namespace, cluster.metadata.name
@@ -39,6 +39,7 @@ async def keep_template(
     ):
         return False  # Kubernetes has refused the last change, and would refuse a new set
     await _release_claims(kube, found)
+    # If the operator stops after this, a later reconcile creates the missing StatefulSet.
     await kube.delete(*at, found["metadata"]["uid"], keeps_dependents=True)
     if await _look(kube, at, lambda one: one is None) is not None:
         return False
@@ -59,18 +60,18 @@ async def _look(
 
 
 def _is_observed(stateful_set: Object) -> bool:
-    """Whether Kubernetes' controller has acted on the present spec."""
+    """Return whether Kubernetes' StatefulSet controller has processed the latest change to this
+    StatefulSet."""
     observed: int = (stateful_set.get("status") or {}).get("observedGeneration", 0)
     generation: int = stateful_set["metadata"]["generation"]
     return observed >= generation
 
 
 async def _release_claims(kube: KubeClient, stateful_set: Object) -> None:
-    """Remove the StatefulSet from the owners of its claims.
-
-    An orphaning delete is not enough: Kubernetes 1.35 deletes the claims that got this owner at
-    about the same time. So the set must also have `whenDeleted: Retain` by now (`applier.py`).
-    """
+    """Remove a StatefulSet's owner reference from its volume claims, so that they survive its
+    deletion. The StatefulSet must already have `whenDeleted: Retain`, which `applier.py` sets."""
+    # An orphaning delete alone is not enough: Kubernetes 1.35 still deletes claims that got this
+    # owner at about the same time.
     kind, meta = "PersistentVolumeClaim", stateful_set["metadata"]
     for claim in await kube.list(kind, meta["namespace"], names.selector(meta["name"])):
         owners = claim["metadata"].get("ownerReferences") or []
@@ -91,8 +92,9 @@ async def discard_claims(kube: KubeClient, cluster: Cluster, claims: Sequence[Cl
 
 
 async def request_size(kube: KubeClient, cluster: Cluster, claims: Sequence[Claim]) -> str:
-    """Request the wanted size for volumes that are smaller. Returns why Kubernetes refuses that, or
-    an empty string. Raises `KubeError` for other failures."""
+    """Ask Kubernetes to grow the volumes that are smaller than `spec.storage.size`. Returns the
+    error message if Kubernetes refuses, or else an empty string. Raises `KubeError` for other
+    failures."""
     wanted = cluster.spec.storage
     body = {"spec": {"resources": {"requests": {"storage": wanted.size}}}}
     for claim in claims:

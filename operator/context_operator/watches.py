@@ -1,9 +1,9 @@
-"""Wakes the manager when Kubernetes objects change, through kopf's watch streams.
+"""Uses kopf to watch Kubernetes, and triggers a cluster's reconcile when one of its resources
+changes.
 
-Only `on.event` handlers: daemons, timers and `on.delete` would add a finalizer, and a cluster could
-not be deleted while the operator is down. The content of an event is not used. kopf's streams can
-stop without an error (nolar/kopf#787, #957, #996, #1145, #1276), so the manager also works by the
-clock.
+Only `on.event` handlers are used. kopf's daemons, timers and `on.delete` add a finalizer, which
+would block deleting a cluster while the operator is down. Watches can stop silently
+(nolar/kopf#787, #957, #996, #1145, #1276), so clusters are also reconciled on a timer.
 """
 
 from typing import Any
@@ -15,12 +15,13 @@ from context_operator.resources import names
 from context_operator.resources.spec import GROUP, VERSION
 
 WATCH_S = 120
-"""Duration of a watch. It limits the time for which a stream that stopped without an error goes
-unnoticed."""
+"""How long a Kubernetes watch stays open before it is restarted. A watch can stop delivering events
+without any error, and the restart repairs that."""
 
 
 def build_registry(manager: Manager) -> kopf.OperatorRegistry:
-    """Register kopf handlers that wake the manager when a relevant object changes."""
+    """Register the kopf handlers that trigger a cluster's reconcile when its StatefulSet or one of
+    its custom resources changes."""
     registry = kopf.OperatorRegistry()
     ours = {"app.kubernetes.io/managed-by": names.MANAGER}
 

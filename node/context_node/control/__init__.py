@@ -1,6 +1,6 @@
-"""Watches and steers a cluster. The operator shares this code with the nodes.
+"""Code that monitors and manages a cluster, shared by the nodes and the operator.
 
-- `placement`: the shard of a context's id, and the nodes of a shard's replicas.
-- `health`: the conditions of nodes and shards, and the sentence that sums them up.
-- `admin`: the client of the admin API, and the balancer that carries out plans with it.
+- `placement` decides which shard stores a context, and which nodes store a shard.
+- `health` describes what is wrong with nodes and shards.
+- `admin` calls the nodes' admin API, for example to move replicas.
 """

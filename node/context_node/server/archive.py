@@ -31,10 +31,9 @@ UNCHECKED = (
 
 
 def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
-    """Create the node's archiver, and add its metrics to `registry`.
-
-    The archiver tracks changes from now on, but copies nothing until the caller runs it.
-    """
+    """Create the background job that copies the node's messages to Postgres, and add its metrics to
+    `registry`. The job notes new messages from now on, but copies nothing until the caller runs
+    it."""
     postgres = _postgres_options(node.options.archive)
     archiver = Archiver(
         node.shards,
@@ -57,8 +56,9 @@ def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
 
 
 def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:
-    """Return a function that reads the options for each connection, because the file with the URI
-    may change. It logs one warning for each host whose certificate is not verified."""
+    """Return a function that gives the current options for connecting to Postgres. Each call reads
+    the file with the URI again, because it may have changed. A host whose TLS certificate would not
+    be verified causes one warning."""
     warned: set[str] = set()
 
     def read() -> PostgresOptions:

@@ -27,17 +27,20 @@ LOOK_S = 1.0
 """Interval between two health checks."""
 
 RECENT_S = 30.0
-"""The period over which refused requests and stalls are counted."""
+"""How far back a node looks when it counts its rejected requests and the freezes of its process, to
+judge its health."""
 
 REJECTIONS_MIN = 30
-"""Refused requests in `RECENT_S` that make a node overloaded: one a second."""
+"""A node reports itself as overloaded if it has rejected this many requests within `RECENT_S`,
+which is one a second."""
 
 PAUSES_MIN = 3
-"""Stalls in `RECENT_S` that make a node stalled. A single one is not worth an alert."""
+"""A node reports itself as stalled if its process has frozen this many times within `RECENT_S`. A
+single freeze is not worth an alert."""
 
 REPLACED_S = 10.0
-"""How long a replica must have been failing before it is reported as stopped. A replica also fails
-briefly while a newer copy replaces it."""
+"""How long a replica must be out of service before the node reports that as a problem. The delay
+avoids a false alarm while a replica is being replaced by a newer copy."""
 
 CRASHES_MIN = 3
 """The number of crashes within `CRASHES_MS` at which a node reports that it keeps restarting."""
@@ -46,11 +49,11 @@ CRASHES_MS = 10 * 60 * 1000
 
 EXPIRING_S, EXPIRING_SHARE = 14 * 86_400.0, 0.2
 """A certificate is reported as expiring in its last two weeks, or in the last fifth of its lifetime
-if that is shorter. Renewal tools act earlier than that."""
+if that is shorter. Automatic renewal should have replaced it by then."""
 
 
 class Recent:
-    """The growth of a counter in the last `RECENT_S`."""
+    """Measures how much a counter has grown in the last `RECENT_S` seconds."""
 
     def __init__(self) -> None:
         self._seen: deque[tuple[float, int]] = deque()
@@ -75,7 +78,7 @@ class HealthWatch:
     data_dir: str
     clock: ClusterClock
     pauses: Callable[[], int]
-    """Returns the number of stalls of this process since its start."""
+    """Returns how often this process has frozen for more than half of Raft's election timeout."""
     full_nodes: Callable[[], Iterable[int]]
     """Returns the numbers of the other nodes whose disks are full."""
     disk_rooms: Callable[[], Mapping[int, int]]
@@ -140,8 +143,8 @@ class HealthWatch:
         return 0 if log is None else log.notes.crashes_since(self.clock.own_ms() - CRASHES_MS)
 
     def _has_future_times(self) -> bool:
-        """Return whether a shard has logged a timestamp in the future, which freezes the shard's
-        time. In a cluster, a majority of the clocks must agree."""
+        """Return whether one of this node's shards holds a timestamp in the future, left by a wrong
+        clock. In a cluster, the timestamp must be ahead of most nodes' clocks."""
         passed_ms = self.clock.passed_ms()
         latest_ms = max(passed_ms, self.clock.now_ms()) + 2 * SKEW_MS
         return passed_ms > 0 and self.store.logged_ms() > latest_ms
@@ -213,9 +216,8 @@ class HealthWatch:
             await asyncio.to_thread(self.disk.hold_ballast, self.data_dir)
 
     def _limit_shards(self) -> None:
-        """Limit each shard's writes to the disk space that a majority of its voters have. A shard
-        refuses new data when no majority has space. Otherwise it goes on, and its leadership moves
-        away from a full disk."""
+        """Tell each shard how much new data it may accept: as much as still fits on the disks of a
+        majority of its voters. So a full disk on one of three nodes does not stop writes."""
         space, full, rooms = self.store.space, set(self.full_nodes()), self.disk_rooms()
         for replica in self.store.shards.all():
             if replica.failure is not None:

@@ -1,7 +1,7 @@
 """Keeps the resident memory of the process below its limit.
 
-Caches, logs and requests each have their own bound, but a node with full caches has no room for the
-largest requests. So the largest cache gives way when the limit comes near.
+Caches, logs and requests each have their own bound, but together they can exceed the limit. So the
+cache of windows, which is the largest, is shrunk when memory runs low.
 """
 
 import asyncio
@@ -23,7 +23,8 @@ less."""
 CHECK_S = 0.25
 
 MALLOC_OPTIONS = ((-3, 4 * MIB), (-1, 16 * MIB), (-8, 1))
-"""M_MMAP_THRESHOLD, M_TRIM_THRESHOLD and M_ARENA_MAX of mallopt(3)."""
+"""The (parameter, value) pairs for mallopt(3) that make glibc return freed memory to the system.
+They set M_MMAP_THRESHOLD, M_TRIM_THRESHOLD and M_ARENA_MAX."""
 
 _STATM = Path("/proc/self/statm")
 _libc = ctypes.CDLL(None)
@@ -31,15 +32,15 @@ _HAS_GLIBC = hasattr(_libc, "gnu_get_libc_version")
 
 
 def tune_allocator(limit_bytes: int) -> None:
-    """Make glibc return large freed blocks to the system. By default its threshold rises to the
-    largest block seen, so each thread's heap stays at its peak size.
-
-    With a small memory limit, re-execute the process with `PYTHONMALLOC=malloc`. Python's own
-    allocator is faster, but one live object pins an arena of 1 MiB, and a burst leaves dozens.
-    """
+    """Configure memory allocation so that the process shrinks again after a burst of requests. If
+    `limit_bytes` is small, this re-executes the process with `PYTHONMALLOC=malloc`."""
+    # Python's own allocator is faster, but one live object pins an arena of 1 MiB, and a burst
+    # leaves dozens of those.
     if _HAS_GLIBC and limit_bytes < UNLIMITED_BYTES and "PYTHONMALLOC" not in os.environ:
         words = [sys.executable, *sys.orig_argv[1:]]
         os.execve(sys.executable, words, {**os.environ, "PYTHONMALLOC": "malloc"})
+    # By default glibc raises its mmap threshold to the largest block seen, so each thread's heap
+    # would stay at its peak size.
     for parameter, value in MALLOC_OPTIONS if _HAS_GLIBC else ():
         _libc.mallopt(parameter, value)
 

@@ -153,7 +153,8 @@ def _raft_metrics(node: Node, engine: Engine) -> Iterator[Metric]:
 
 
 def _cluster_metrics(node: Node) -> Iterator[Metric]:
-    """Yield the metrics of stalls and snapshot transfers. They are 0 on a standalone node."""
+    """Yield the metrics on freezes of this process, and on Raft snapshots sent between nodes. They
+    are 0 on a standalone node."""
     cluster = node.cluster
     pauses = cluster.heartbeat.pauses.count if cluster is not None else 0
     yield counter(
@@ -201,7 +202,8 @@ def _cache_metrics(maintenance: Maintenance) -> Iterator[Metric]:
 
 
 def _chat_metrics(node: Node) -> Iterator[Metric]:
-    """Yield the metrics of window reads, live answers and recall."""
+    """Yield the metrics on window reads, streamed answers, and the automatic search for earlier
+    messages that match a question (recall)."""
     windows = node.windows.counts
     yield gauge("window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes)
     yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
@@ -238,9 +240,11 @@ def _maintenance_metrics(maintenance: Maintenance) -> Iterator[Metric]:
 
 
 def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
-    """Yield the amount of data in each of this node's replicas, as of its last flush. A sum over
-    nodes would count every replica, so the dashboard takes the one with the highest
-    `shard_stored_index`."""
+    """Yield metrics on how much data each of this node's replicas has written to its database.
+
+    All replicas of a shard report these metrics, so do not sum them over nodes. Use the most
+    current replica, which has the highest `shard_stored_index`.
+    """
     yield gauge("cluster_shards", "Shards of the cluster.", shards.count)
     # A replica that waits for its first snapshot has applied nothing.
     stores = [
@@ -398,7 +402,8 @@ def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]
 
 
 def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Metric]:
-    """Yield the metrics of summary and webhook compactions, for the shards that the node leads."""
+    """Yield the metrics of the background jobs that shorten windows by calling a summary model or a
+    webhook. They cover the shards that this node leads."""
     counters = compactors.counters
     yield gauge(
         "compactions_due",
@@ -416,8 +421,9 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
 
 
 def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
-    """Yield the metrics of API keys that have a prefix or a limit. Keys with the same label are
-    summed, and report their lowest storage limit."""
+    """Yield request and storage metrics for tenants' API keys, which have a quota or are restricted
+    to a prefix of context ids. Keys that share a metric label are reported as one, with the sum of
+    their requests and their lowest storage limit."""
     # The last key with a label wins below, so the lowest limit must sort last.
     known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
     keys = {keyring.label(key.key_id): key for key in known if key.is_restricted}

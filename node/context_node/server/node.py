@@ -1,7 +1,7 @@
-"""A node: builds its parts, starts and stops them, and passes the events of replicas to them.
+"""The `Node` class, which creates a node's components, connects them, and starts and stops them.
 
-After a failure of the log the node discards the engine and its memory, and reads the disk again
-(P10).
+If the Raft log fails because the disk is full or the file is corrupt, the node discards its state
+in memory and loads it from disk again (promise P10).
 """
 
 import asyncio
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
 
 PROBE_BYTES = 8 << 20
-"""Minimum free space at which a node recovers from a full disk."""
+"""How much space must be free again before a node whose disk was full resumes work."""
 
 
 class Node:
@@ -79,8 +79,8 @@ class Node:
         make_worker: Callable[[asyncio.AbstractEventLoop, str], Worker] = Worker,
         make_transport: Callable[..., Transport] = Transport,
     ) -> None:
-        """Connect the parts to each other. None of them runs yet. `on_fatal` is called when the
-        process must exit. Raises `SecretError`."""
+        """Create the node's components without starting them. `on_fatal` is called when the process
+        must exit. Raises `SecretError` if the cluster secret cannot be used."""
         self.options = options
         self._loop = asyncio.get_running_loop()
         self.state = NodeState(options.node_name)
@@ -101,7 +101,7 @@ class Node:
             logged_ms=lambda: self.store.logged_ms(),
             count_members=lambda: 1 if self.cluster is None else len(self.cluster.members.all()),
         )
-        """The source of the timestamps in all commands that this node proposes."""
+        """The clock that timestamps every write which this node proposes to Raft."""
         self._random_bytes = random_bytes
         self._on_fatal = on_fatal
         self._make_worker = make_worker
@@ -109,8 +109,8 @@ class Node:
         self._archive_note: Callable[[Replica, Event], None] | None = None
         self._archive_lag: Callable[[], ArchiveView | None] = lambda: None
         self.services: dict[OutsideService, ServiceHealth] = {}
-        """The health of each external service in use. The caller adds entries for the archiver and
-        compactors, which it runs."""
+        """The health of each external service that the node uses. `process.py` adds the entries for
+        Postgres and the summary models."""
         self.windows = WindowCache(options.window_cache_bytes)
         self.store = self._make_store()
         self.shards = self.store.shards
@@ -133,8 +133,8 @@ class Node:
         self.runs = Scheduler(
             self.store, options.rules, self.clock.now_ms, self.histories.stored_messages
         )
-        """Schedules summary and webhook compactions. The caller runs the compactors that perform
-        them."""
+        """Decides which windows should next be shortened by a summary model or a webhook. The
+        workers that make those calls are started in `process.py`."""
         self.admission = Admission(options.limits.admission)
         if self.cluster is not None:
             members, connections = self.cluster.members, self.cluster.connections
@@ -158,16 +158,17 @@ class Node:
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
     def signing_keys(self) -> tuple[bytes, ...]:
-        """Return the keys that sign stream tickets and window checkpoints, newest first. The nodes
-        of a cluster have a key in common. Raises `OSError`."""
+        """Return the secret keys with which the node signs tokens for clients, such as a ticket to
+        read a stream. The newest key is first. All nodes of a cluster share a key, so each accepts
+        the others' tokens. Raises `OSError`."""
         if self.cluster is not None:
             return self.cluster.connections.secrets.keys(b"ctxp signing")
         return (self._own_key,)
 
     @cached_property
     def _own_key(self) -> bytes:
-        """The signing key of a standalone node. It is read lazily, because the data directory may
-        not exist at first."""
+        """The secret key with which a standalone node signs tokens for clients. It is read on first
+        use, because the data directory may not exist before."""
         return signing_key(Path(self.options.data_dir))
 
     def _make_store(self) -> ReplicaStore:
@@ -321,9 +322,12 @@ class Node:
         note: Callable[[Replica, Event], None],
         lag: Callable[[], ArchiveView | None] = lambda: None,
     ) -> None:
-        """Attach an archive. `cold` reads messages that are no longer on disk, and `lag` reports
-        the backlog. `note` gets every replica's events before subscribers do, and must be quick and
-        never raise."""
+        """Connect the node to the Postgres archive.
+
+        `cold` reads old messages that remain only in Postgres, and `lag` reports how much is still
+        to be copied there. `note` is told of each change to a context before clients are, and must
+        be quick and never raise.
+        """
         self.histories.cold = cold
         self._archive_note = note
         self._archive_lag = lag
@@ -459,8 +463,8 @@ class Node:
             await self.cluster.connections.stop()
 
     def _log_failed(self, error: BaseException) -> None:
-        """Handle a failed log: recover if the disk is full or the log is corrupt, and end the
-        process after any other error (P10)."""
+        """Handle an error of the Raft log's storage. After a full disk or corruption, the node
+        reloads its state from disk. Any other error ends the process (promise P10)."""
         is_full = isinstance(error, DiskFull)
         self.state.close(
             "The disk is full; writes are refused until there is space."
@@ -561,8 +565,8 @@ class Node:
 
 
 class Tasks:
-    """The background tasks of one owner, which handles their failures and cancels them.
-    `on_failure` is called with each failed task and its error."""
+    """A group of background tasks that can be cancelled together. `on_failure` is called with each
+    failed task and its error."""
 
     def __init__(self, on_failure: Callable[["asyncio.Task[None]", BaseException], None]) -> None:
         self._loop = asyncio.get_running_loop()

@@ -1,10 +1,7 @@
-"""The options of a node: its settings, and what follows from them.
+"""Derives a node's runtime options, such as the sizes of its caches, from the user's settings.
 
-The sizes of the caches follow from the memory limit of the process:
-
-    shares = cache_shares(settings.memory_limit or memory_limit())
-
-docs/design/storage.md ("Caches follow the memory limit") has the shares.
+Each cache gets a share of the process's memory limit. See "Caches follow the memory limit" in
+docs/design/storage.md.
 """
 
 from contextlib import suppress
@@ -45,7 +42,8 @@ class NodeOptions(Settings):
     for tests."""
 
     bucket: Destination | None = None
-    """The object storage of files; None keeps them on the nodes."""
+    """The bucket that stores files attached to messages, or None to keep them on the nodes'
+    disks."""
     peer_tls: Credentials | None = None
     """The TLS credentials for connections between nodes, or None if these use no TLS."""
     memory_bytes: int = 512 << 20
@@ -58,8 +56,8 @@ class NodeOptions(Settings):
     """Interval between checks for space on a full disk."""
     version: str = __version__
     revision: int = NEWEST
-    """The newest revision of commands that this node understands (`state/shard/commands.py`).
-    Only tests set an older one."""
+    """The newest version of the Raft log's commands that this node understands
+    (`state/shard/commands.py`). Tests lower it to imitate an older release."""
     disk: DiskAccess = REAL_DISK
     """The interface to the file system, which tests can replace."""
     log_synchronous: Synchronous = "FULL"
@@ -69,8 +67,9 @@ class NodeOptions(Settings):
 
     @property
     def rules(self) -> Rules:
-        """The limits that this node writes into its commands, so that all replicas apply a command
-        with the same limits."""
+        """The configured limits that affect a write's result, such as the maximum size of metadata.
+        They are stored with the write in the Raft log, so replicas with different settings still
+        get the same result."""
         return Rules(
             window_items_max=self.window_items_max,
             keys_max=self.idempotency_keys_max,
@@ -97,8 +96,8 @@ class NodeOptions(Settings):
 
 
 def node_options(settings: Settings, peer_tls: Credentials | None = None) -> NodeOptions:
-    """Open the object storage and size the caches. Raises CannotStart for an invalid address or
-    URL."""
+    """Build a node's runtime options from the user's settings: size the caches, and open the bucket
+    for attached files. Raises `CannotStart` for an invalid address or URL."""
     _check_addresses(settings.cluster)
     memory_bytes = settings.memory_limit or memory_limit()
     settings = _within_memory(settings, memory_bytes)
@@ -120,27 +119,29 @@ class CacheShares(NamedTuple):
     """The maximum size of each cache, in bytes."""
 
     windows: int
-    """The cache of rendered windows."""
+    """The bytes for caching windows that are already formatted for a model."""
     contexts: int
-    """The cache of contexts that are loaded in memory."""
+    """The bytes for keeping recently used contexts in memory."""
     pages: int
-    """SQLite's page caches of all state databases."""
+    """The bytes for SQLite's page caches, of all shards together."""
     archive: int
-    """Messages that were read from the archive."""
+    """The bytes for caching old messages that were read back from Postgres."""
 
 
 def cache_shares(limit_bytes: int) -> CacheShares:
-    """Divide the memory limit among the caches. Rendered windows get the most, because they save
-    the most time per byte, and the kernel also caches database pages."""
+    """Divide the process's memory limit among its caches. The cache of windows gets the most,
+    because it saves the most time per byte."""
     percent = max(CACHES_BYTES_MIN, int((limit_bytes - RESERVED_BYTES) * CACHED_SHARE)) // 100
+    # SQLite needs little, because the kernel also caches database pages.
     return CacheShares(
         windows=74 * percent, contexts=15 * percent, pages=7 * percent, archive=4 * percent
     )
 
 
 def _within_memory(settings: Settings, limit_bytes: int) -> Settings:
-    """Shrink the largest buffers if the memory limit is below `UNLIMITED_BYTES`. With half the
-    memory, they get a quarter of their size. Values that differ from the default are kept."""
+    """Return the settings with smaller size limits for requests, files and write buffers if the
+    process has little memory. Limits that the user has changed are kept."""
+    # The defaults suit `UNLIMITED_BYTES`. With half of that memory, they shrink to a quarter.
     share = min(1.0, limit_bytes / UNLIMITED_BYTES) ** 2
 
     def scaled(given: int, default: int) -> int:

@@ -1,8 +1,7 @@
-"""Runs a node as a process: adds the HTTP API and the compactors, starts it, reports that it is
-ready, and stops it on a signal.
+"""Runs a node as a server process, with its HTTP API and background jobs, until a signal stops it.
 
-The order of a stop matters: readiness fails; the node serves for `drain_s` more, until load
-balancers have noticed; it refuses new requests and finishes current ones; it stores everything and
+On a signal, the node first fails its readiness probe, but serves for `drain_s` more so that load
+balancers can notice. Then it refuses new requests, finishes current ones, stores everything and
 exits with 0. A second signal exits at once.
 
 A failed start ends with one sentence and exit code 2, and a disk failure while serving with one log
@@ -71,15 +70,15 @@ AFTER_CORRUPTION = (
 )
 
 STOP_TIMEOUT_S = 30.0
-"""Maximum time of a stop, in addition to `drain_s` and the request timeout."""
+"""How long a graceful shutdown may take before the process exits by force. The setting `drain_s`
+and the request timeout are added to this time."""
 
 GC_THRESHOLDS = (30_000, 1, 40)
-"""Thresholds of the cyclic garbage collector (`gc.set_threshold`).
+"""Arguments for `gc.set_threshold` that make Python's garbage collector run rarely. A collection
+blocks the event loop and frees little, because requests leave almost no reference cycles.
 
-Requests leave almost no cycles, so a collection blocks the event loop for nothing. The first
-threshold is above the objects of some hundred waiting requests, whose number swings under load. A
-full collection runs after two million surviving objects. Python's own rule, that a quarter of all
-objects must be new, does not help while there are few objects.
+The first value exceeds the objects of a few hundred waiting requests, so a burst does not trigger a
+collection. The others delay a full collection until two million objects have survived.
 """
 
 FILES_RESERVED = 160
@@ -87,11 +86,12 @@ FILES_RESERVED = 160
 refused."""
 
 FILES_PER_SHARD = 3
-"""Open files of one shard: its state database, the write-ahead log and the index of that. With 32
-shards, 256 files are reserved in total."""
+"""The file descriptors to reserve for each shard: its SQLite database, and the `-wal` and `-shm`
+files."""
 
 CONNECTIONS_MIN = 16
-"""Minimum number of connections, regardless of the limit of open files."""
+"""The node allows at least this many HTTP connections, even if its limit of open files is very
+low."""
 
 
 @dataclass(slots=True)
@@ -302,11 +302,9 @@ def connections_max(settings: Settings) -> int:
 
 
 def raise_files_limit() -> int:
-    """Raise the soft limit of open files to the hard limit, which needs no privilege. Returns the
-    limit in force.
-
-    The soft limit is often 1024 for programs that use select(2); this program does not.
-    """
+    """Raise the process's soft limit of open files to the hard limit, if the system allows it.
+    Returns the resulting limit."""
+    # The soft limit is often only 1024 for the sake of select(2), which the node does not use.
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -484,7 +482,8 @@ async def stop(settings: Settings, node: Node, server: HttpServer, shutdown: Shu
 
 
 FILES_POLL_S = 1.0
-"""Interval between checks for changed files."""
+"""How often the node checks whether the files with its API keys, certificates or cluster secret
+have changed."""
 
 
 def credentials(
@@ -497,8 +496,9 @@ def credentials(
 
 
 def key_ring(settings: Settings, secrets: ClusterSecrets | None) -> KeyRing | None:
-    """Load the node's API keys, including those derived from the cluster secrets. Returns None in
-    open mode. Raises `CannotStart` if the file or a key is invalid."""
+    """Load the API keys that the node accepts: the configured keys, and those derived from the
+    cluster's shared secret. Returns None if authentication is off. Raises `CannotStart` if a key or
+    its file is invalid."""
     if settings.open_mode:
         return None
     try:
@@ -523,7 +523,7 @@ class Reloaded:
     """The last error, so that each is logged only once."""
 
     def reload(self, *, only_if_changed: bool) -> None:
-        """Read the files, and log the result."""
+        """Reload the keys, certificate or secret from disk, and log whether that worked."""
         try:
             if only_if_changed:
                 was_read = self.held.reload_if_changed()
@@ -586,7 +586,8 @@ def reload_all(files: Collection[Reloaded]) -> None:
 
 
 async def watch_files(files: Collection[Reloaded]) -> None:
-    """Reload changed files until cancelled; return at once if there are none."""
+    """Reload API keys, certificates and secrets whenever their files change, until cancelled.
+    Returns at once if `files` is empty."""
     while files:
         await asyncio.sleep(FILES_POLL_S)
         for one in files:

@@ -75,9 +75,12 @@ class Recovery:
         return engine, log.notes
 
     def replace_corrupt_log(self, error: StorageCorrupt) -> bool:
-        """Replace a corrupt Raft log by an empty one. The node then rejoins without its replicas,
-        which may have forgotten votes and entries (P14). Returns False if `error` is about another
-        file, or if the data is not replicated."""
+        """Replace the node's corrupt Raft log with an empty one. Returns False, and replaces
+        nothing, if `error` is about another file or no other node has the data.
+
+        The node then rejoins the cluster without its replicas. Using them would be unsafe, because
+        their votes and entries were lost with the log (promise P14).
+        """
         directory = self.store.directory
         if error.path != directory.log_path:
             return False
@@ -89,12 +92,10 @@ class Recovery:
         return True
 
     async def catch_up(self, engine: Engine) -> None:
-        """Wait until every group with one voter leads and has applied its log. Flushes the effects
-        of a long replay to the databases.
-
-        Replayed entries may change the voters, so each round computes the groups again.
-        """
+        """At startup, wait until each shard whose only voter is this node has elected it as leader
+        and replayed its Raft log."""
         replicas = engine.replicas
+        # Replayed entries may change the voters, so the list is computed again in each round.
         while waiting := [
             replica
             for replica in replicas.values()
@@ -109,6 +110,7 @@ class Recovery:
                 if not replica.leads:
                     replica.group.campaign()
                     engine.queue(replica)
+            # Without flushes, the changes of a long replay would pile up in memory.
             for replica in replicas.values():
                 if (
                     replica.is_healthy
@@ -128,11 +130,13 @@ class Recovery:
             await self.cluster.status.send_notice((*restarting, NodeCondition.FAILED), reason)
 
     async def _note_start(self, log: LogStore, now_ms: int) -> None:
-        """Record the start before recovery, which is when the node is most likely to run out of
-        memory. A node in a crash loop notifies its peers at once, because it may not live until its
-        first regular report."""
+        """Record on disk that the process has started, so that repeated crashes can be detected.
+        Call this before loading the data, which is when the node is most likely to run out of
+        memory."""
         log.notes.note_start(now_ms)
         log.notes.commit()
+        # A node in a crash loop may not live until its first regular report, so it tells its peers
+        # now.
         if self.cluster is not None and self.health.is_restarting:
             await self.cluster.status.send_notice((NodeCondition.RESTARTING,), "")
 

@@ -19,15 +19,17 @@ from context_operator.resources import backup_jobs, identity, names
 from context_operator.resources.spec import GROUP, VERSION, Backup, Cluster, Object
 
 BLOCKED_S = 600.0
-"""Time after which a backup whose pod does not start fails, and lets the next one begin."""
+"""How long a backup's pod may take to start. After that the backup is marked as failed, so that the
+next one in the queue can run."""
 
 FAILED_KEPT, COMPLETED_KEPT = 3, 200
 """How many failed and how many completed ContextBackups of the schedule are kept."""
 
 
 class BackupKeeper:
-    """Starts and tracks the backups of one cluster. `now` returns RFC 3339. `assigns_user` is true
-    if the platform chooses the pods' user, as OpenShift does."""
+    """Starts and tracks the Kubernetes Jobs that back up one cluster. `now` returns the current
+    time as an RFC 3339 string. `assigns_user` is true if the platform chooses the pods' user, as
+    OpenShift does."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
@@ -71,8 +73,9 @@ class BackupKeeper:
         )
 
     async def _without_copies(self, cluster: Cluster, backups: list[Backup]) -> list[Backup]:
-        """Delete an earlier cluster's scheduled ContextBackups that have lost their status, and
-        return the rest. Velero restores them without a status, so they would all run again."""
+        """Delete old scheduled ContextBackups that would otherwise run a second time, and return
+        the rest. When a tool such as Velero restores a namespace, finished ContextBackups come back
+        without their status and so look new."""
         uid = cluster.metadata.uid
         copies = [
             one
@@ -198,9 +201,9 @@ class BackupKeeper:
     async def _follow_schedule(
         self, cluster: Cluster, found: Sequence[Object], backups: Sequence[Backup]
     ) -> None:
-        """Replace the placeholder Job that the CronJob has created with a ContextBackup. While an
-        earlier scheduled backup is unfinished the Job is left in place, so the CronJob skips its
-        next runs."""
+        """Create a ContextBackup if the backup schedule says that one is due. The schedule's
+        CronJob signals this by creating a suspended Job, which is deleted here."""
+        # Leaving the Job in place makes the CronJob skip its next runs, so backups do not pile up.
         if any(_is_scheduled(one) and not backup_status.has_ended(one) for one in backups):
             return
         meta = cluster.metadata

@@ -22,8 +22,8 @@ WARNED = (PRUNE_FAILED, FILES_CORRUPT, "Retrying", "CannotStart")
 
 
 class Records:
-    """Reads and updates ContextBackup resources. `now` returns RFC 3339. Methods raise
-    `KubeError`."""
+    """Reads ContextBackup resources and updates their status. `now` returns the current time as an
+    RFC 3339 string. Methods raise `KubeError`."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str]) -> None:
         self._kube, self._now = kube, now

@@ -1,8 +1,8 @@
-"""Restores the backup of `spec.bootstrap.fromBackup` into a new cluster, exactly once.
+"""Restores the backup that `spec.bootstrap.fromBackup` names into a new cluster, exactly once.
 
-The ConfigMap NAME-identity, which is kept with the volumes, records the restore: as pending before
-the cluster starts, and as completed after the Job. While it is pending, the clients' Service has no
-pods, and neither policies nor backups are made. Removing `bootstrap` then cancels the restore.
+The ConfigMap `<cluster>-identity`, which lives as long as the volumes, records whether the restore
+is pending or completed. Until it has completed, clients cannot connect, and the operator neither
+syncs policies nor starts backups. The user can cancel it by removing `spec.bootstrap`.
 """
 
 import json
@@ -26,8 +26,8 @@ from context_operator.resources.spec import Backup, Cluster, Destination, Object
 
 SKIPPED, CANCELLED = "Skipped", "Cancelled"
 OPENING = "Opening the Service for clients."
-"""The status message just after a restore. The next reconcile opens the Service, and only then
-reports the restore as finished."""
+"""The status message for the moment when a restore has ended, but the cluster's Service does not
+route clients to the pods yet."""
 AGAIN = (
     "The restore starts again when you change bootstrap.fromBackup or its Secrets, or run: kubectl"
     " delete job {}. To cancel it and start empty, remove bootstrap."
@@ -35,8 +35,9 @@ AGAIN = (
 
 
 class NoSource(Exception):
-    """The backup to restore cannot be found or used. The message says what to do. `reason` is for
-    the `Stalled` condition, and is empty if waiting may help."""
+    """The backup to restore cannot be found or used. The message tells the user what to do.
+    `reason` is a code for the cluster's status, such as `BackupNotFound`, or empty if the backup is
+    only unfinished."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -44,15 +45,17 @@ class NoSource(Exception):
 
 
 class Restorer:
-    """Restores a backup into one cluster. `now` returns RFC 3339. `assigns_user` is true if the
-    platform chooses the pods' user, as OpenShift does. Methods raise `KubeError`."""
+    """Runs the Kubernetes Job that restores a backup into a new cluster. `now` returns the current
+    time as an RFC 3339 string. `assigns_user` is true if the platform chooses the pods' user, as
+    OpenShift does. Methods raise `KubeError`."""
 
     def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
 
     async def record_request(self, cluster: Cluster, identity_map: Object) -> Object:
-        """Record in the identity ConfigMap whether the spec asks for a restore, and return the
-        ConfigMap. Changes nothing once the cluster has started."""
+        """Record whether a new cluster must be restored from a backup, in the ConfigMap that holds
+        the cluster's id. Returns the updated ConfigMap. Changes nothing once the cluster has
+        started."""
         data = identity_map["data"]
         wish = None if cluster.spec.bootstrap.from_backup is None else names.RESTORE_PENDING
         if data.get(names.BOOTSTRAPPED) == "true" or data.get(names.RESTORE) == wish:
@@ -68,8 +71,9 @@ class Restorer:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Start and track the restore Job. Returns `outcome` with `status.restore` filled in, and
-        marked as stalled if the user must act."""
+        """Start or check the Job that restores a backup into the cluster. Returns this reconcile's
+        results (`outcome`), with the restore's progress and any problem that the user must
+        solve."""
         if await self._restart_if_empty(cluster, identity_map, observed, outcome):
             sentence = "All volumes are empty, so the cluster starts again from its last backup."
             about = "ContextCluster", cluster.metadata
@@ -123,13 +127,12 @@ class Restorer:
     async def _restart_if_empty(
         self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
-        """Schedule a restore under a new cluster id if the resource was recreated without its
-        volumes, as by Velero. Returns whether it did so.
-
-        Volumes that vanish under a running cluster may still exist, so that case is left to the
-        user.
-        """
+        """Request a restore from backup if the ContextCluster was recreated and all its volumes are
+        empty, as after Velero has restored only the Kubernetes objects. The cluster gets a new id.
+        Returns whether a restore was requested."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
+        # If this same resource has served data before, its volumes may still exist somewhere. That
+        # case is left to the user.
         if (
             wished is None
             or not wished.optional
@@ -179,7 +182,8 @@ class Restorer:
         await self._record(cluster, json.dumps({**fields, "finishedAt": self._now()}))
 
     async def _job(self, cluster: Cluster, identity_map: Object, image: str) -> Object:
-        """Build the restore Job for the current spec. Raises `NoSource`."""
+        """Build the Job that restores the backup named in the cluster's spec. Raises `NoSource` if
+        the backup or its credentials are unavailable."""
         meta = cluster.metadata
         source, name = await self._source(cluster)
         missing, entries = await jobs.check_references(self._kube, meta.namespace, source)

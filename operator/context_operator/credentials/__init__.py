@@ -1,5 +1,2 @@
-"""The credentials of a cluster: secrets, API keys and certificates.
-
-kept = await keeper.keep(cluster, ...)  # a CredentialKeeper creates or renews them
-kept.errors  # sentences about invalid Secrets of the user
-"""
+"""Creates and renews a cluster's API keys, its TLS certificates, and the secret with which its
+nodes authenticate each other. The entry point is `CredentialKeeper.keep` in `keeper.py`."""

@@ -14,10 +14,12 @@ from context_operator.resources.spec import Cluster
 async def read_keys(
     kube: KubeClient, cluster: Cluster, issued: Collection[str], *, has_begun: bool, news: list[str]
 ) -> list[str]:
-    """Return the lines of the nodes' key file for the generated API key and the user's keys.
+    """Read the clients' API keys from the operator's generated Secret and from the user's Secret.
+    Returns one line per key, for the file of keys that the nodes accept.
 
-    Creates the generated key if it is missing, and appends a warning to `news` if the cluster has
-    already started. `issued` holds the ids that ContextKeys use. Raises `Unusable`, `KubeError`.
+    A missing generated key is created, with a warning in `news` if the cluster has already started.
+    `issued` holds the key ids that ContextKey resources have taken. Raises `KubeError`, or
+    `Unusable` for invalid keys.
     """
     auth = cluster.spec.auth
     generated: dict[str, str] = {}
@@ -53,8 +55,10 @@ async def read_keys(
 def previous_keys(
     cluster: Cluster, file: Sequence[str], issued: Collection[str], operator_key: str
 ) -> list[str]:
-    """Return the client keys in the current key file, as a fallback while the user's Secret is
-    invalid. Leaves out ContextKeys, and the generated key if it was switched off."""
+    """Return the clients' API keys to keep accepting while the user's Secret of keys is invalid.
+    They come from `file`, the lines of the nodes' current list of keys. The keys of ContextKey
+    resources (`issued`) are left out, because they are managed separately."""
+    # Turning off `generateKey` must revoke that key even while the user's Secret is invalid.
     retired = [] if cluster.spec.auth.generate_key else identity.client_lines("\n".join(file))
     return [
         line
@@ -66,8 +70,8 @@ def previous_keys(
 def revocations(
     before: Sequence[str], after: Sequence[str], issued: Collection[str], operator_key: str
 ) -> list[str]:
-    """Return a message for each client key that is valid in the key file `before`, but not in
-    `after`."""
+    """Compare two versions of the nodes' list of API keys, and return a message for each client key
+    that has been revoked."""
     valid = {(key.id, key.hash) for key in map(identity.parse_line, after) if key.active}
     return [
         f"The API key {key.id} ({'ContextKey' if key.id in issued else 'name'} {key.name}) is"
@@ -78,7 +82,8 @@ def revocations(
 
 
 def _for_clients(file: Sequence[str], operator_key: str) -> Sequence[str]:
-    """Return the lines of a key file without the operator's own keys."""
+    """Return the lines of the nodes' API key file, without the keys of the operator and its backup
+    Jobs."""
     own = {identity.parse_line(line).id for line in identity.with_operator([], operator_key)}
     # The last line is the probe key. Its id varies, so it is dropped by position.
     return [line for line in file[:-1] if identity.parse_line(line).id not in own]

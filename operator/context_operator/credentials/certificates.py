@@ -28,8 +28,8 @@ PEM = re.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 class BadCertificate(Exception):
-    """The certificate cannot be used. The message says why and what to do, without parts of a
-    key."""
+    """A TLS certificate cannot be used. The message says why and what to do, and never quotes the
+    private key."""
 
 
 def make_authority(name: str, now: datetime) -> Pair:
@@ -142,7 +142,8 @@ def _signing_key(authority: Pair) -> ec.EllipticCurvePrivateKey:
 
 
 def _check_chain(certificate: str, authority: str) -> None:
-    """Check names and signatures from the first certificate to a trusted authority."""
+    """Check that a PEM certificate chain leads to one of the CAs in `authority`. Raises
+    `BadCertificate` if it does not."""
     try:
         trusted = [x509.load_pem_x509_certificate(block.encode()) for block in blocks(authority)]
         chain = [x509.load_pem_x509_certificate(block.encode()) for block in blocks(certificate)]

@@ -1,8 +1,8 @@
-"""Issues the API keys of ContextKey resources: first to the nodes, then to the apps' Secrets.
+"""Issues API keys for apps, which request them with ContextKey resources.
 
-The nodes' key file is built from the resources that exist. So deleting a resource revokes its key
-without a finalizer, even if the operator was down at the time. A key's id is written to the status
-before it enters the file.
+A key's id is first written to the resource's status. Then the nodes get the key, and finally the
+app's Secret does. The nodes' list of keys is rebuilt from the existing resources, so deleting a
+resource revokes its key, even if the operator was down at the time.
 
 Secrets of other owners are never changed. A Secret without an owner is adopted if the resource is
 annotated with its hash, which shows that both were restored from the same backup.
@@ -28,41 +28,48 @@ from context_operator.resources.context_key import API_KEY, CA_CERT, KIND, PREFI
 from context_operator.resources.spec import Cluster, Object
 
 READ_AGAIN_S = 30.0
-"""Time after which a key's Secret is read again, in case someone has changed or deleted it."""
+"""How long the operator caches a Secret with an app's API key, before it checks whether someone has
+changed or deleted the Secret."""
 
 ACCEPTED = "AcceptedByAllNodes"
 STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused", "KeyInvalid", "KeyIdRefused")
-"""The reasons that mark a ContextKey as `Stalled` at once, because the user must act."""
+"""The errors in issuing an app's API key that only the user can fix. They set the `Stalled`
+condition of the ContextKey resource at once."""
 KEY_MISSING = "KeySecretMissing"
-"""The reason for a missing `keySecretRef` Secret. It leads to `Stalled` only after a while, because
-another controller may be about to write the Secret."""
+"""The status reason when a ContextKey should take its API key from a Secret (`spec.keySecretRef`)
+that is missing. The user is asked to act only after a delay, because another controller may be
+about to create the Secret."""
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """Where apps reach the cluster, and which nodes have the newest key file."""
+    """What the operator must know before it hands API keys to apps: how apps connect to the
+    cluster, and which pods accept the new keys already."""
 
     url: str
     trust: str
     """The CA certificates that apps should trust, as PEM. Empty without TLS."""
     late: Sequence[int]
-    """The numbers of the pods that may not have the newest key file yet."""
+    """The numbers of the pods that may not have loaded the newest API keys yet."""
     ready: Collection[int]
     """The numbers of the pods that are ready, and so receive requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Issued:
-    """The working state of one ContextKey during a reconcile."""
+    """The API keys that this reconcile has prepared for one ContextKey resource, and any problems
+    with them. Kept until the app's Secret is written."""
 
     key: ContextKey
     problem: Diagnosis | None
-    """Why the ContextKey's Secret cannot be written, if there is a reason."""
+    """Why the API key cannot be written to the app's Secret, or None if it can."""
     source_problem: Diagnosis | None = None
-    """Why the key of `keySecretRef` is not used. The previous key stays."""
+    """Why the API key that the user supplied in `spec.keySecretRef` cannot be used, or None. The
+    app keeps its previous key meanwhile."""
     plain: str = ""
     secret: Object | None = None
-    """The existing Secret with the name that the ContextKey asks for. It may have another owner."""
+    """The Secret into which the app's API key should be written, if it exists already. It may
+    belong to someone else."""
     hashes: dict[str, str] = field(default_factory=dict)
     """The hashes of the ContextKey's valid API keys, by key id."""
     lines: Sequence[str] = ()
@@ -71,8 +78,11 @@ class _Issued:
 
 
 class ContextKeyKeeper:
-    """Manages the ContextKeys of one cluster. Each reconcile calls `lines`, then `publish`. Both
-    raise `KubeError`. `now` returns RFC 3339."""
+    """Issues the API keys that apps request from one cluster with ContextKey resources.
+
+    Each reconcile calls `lines` to get the keys for the nodes, then `publish` to hand them to the
+    apps. Both raise `KubeError`. `now` returns the current time as an RFC 3339 string.
+    """
 
     def __init__(self, kube: KubeClient, now: Callable[[], str]) -> None:
         self._kube, self._now = kube, now
@@ -80,20 +90,24 @@ class ContextKeyKeeper:
         self._secrets: dict[tuple[str, str], tuple[Object, str]] = {}
         """A cache of Secrets and the time each was read, by ContextKey uid and Secret name."""
         self._holders: dict[str, str] = {}
-        """Maps each key id in use to the name of its ContextKey, or to an empty string for other
-        keys."""
+        """Maps the id of each API key in use to the name of the ContextKey resource that owns it.
+        The name is empty for a key that comes from no such resource."""
 
     @property
     def is_waiting(self) -> bool:
-        """Whether `publish` needs to know which nodes have the newest key file."""
+        """Whether some app's new or changed API key has not yet been confirmed to work on all
+        nodes."""
         return any(one.problem is None and not one.was_accepted for one in self._issued)
 
     async def lines(
         self, cluster: Cluster, operator_key: str, before: Mapping[str, str], others: Sequence[str]
     ) -> list[str]:
-        """Return the lines of the nodes' key file for all ContextKeys. `before` holds their current
-        lines by key id, and `others` the lines of all other keys. An invalid resource keeps its
-        current lines."""
+        """Prepare the API keys that ContextKey resources request, and return them as lines for the
+        file of keys that the nodes accept. A resource with an invalid spec keeps its current keys.
+
+        `before` holds the resources' current lines by key id, and `others` the lines of all other
+        keys.
+        """
         keys = await list_keys(self._kube, cluster.metadata.namespace, cluster.metadata.name)
         self._issued, now = [], self._now()
         self._secrets = {
@@ -109,8 +123,8 @@ class ContextKeyKeeper:
         return [line for one in self._issued for line in one.lines]
 
     def forget(self) -> None:
-        """Make the next `publish` do nothing. Call this instead of `lines` when the key file leaves
-        out all ContextKeys."""
+        """Discard the API keys prepared for apps, so that `publish` hands out none. Used during a
+        restore, when the nodes accept no app's key."""
         self._issued = []
 
     async def publish(self, cluster: Cluster, delivery: Delivery) -> None:
@@ -137,7 +151,8 @@ class ContextKeyKeeper:
     async def _issue(
         self, cluster: Cluster, key: ContextKey, operator_key: str, before: Mapping[str, str]
     ) -> _Issued:
-        """Decide which keys of a resource are valid, and record that in its status."""
+        """Work out a ContextKey's current API key, and which of its replaced keys are still valid.
+        Records their ids in the resource's status."""
         secret, now = await self._read_secret(key, key.secret_name), self._now()
         # A hash without a status means a restored resource, whose Secret may still be on its way.
         is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
@@ -207,8 +222,8 @@ class ContextKeyKeeper:
         return "", Diagnosis(problem.reason, problem.sentence + stays)
 
     def _is_free(self, key: ContextKey, key_id: str) -> bool:
-        """Return whether a ContextKey may use a key id. Nodes reject a key file with duplicate
-        ids."""
+        """Return whether a ContextKey may give its API key this id: the id is neither reserved nor
+        taken by another key. A duplicate would make the nodes reject their whole list of keys."""
         name = key.metadata.name
         return self._holders.get(key_id, name) == name and not identity.is_reserved(key_id)
 
@@ -276,8 +291,9 @@ class ContextKeyKeeper:
         return None
 
     async def _annotate(self, key: ContextKey, secret_hash: str) -> Diagnosis | None:
-        """Annotate a ContextKey with the hash of its Secret. Returns the reason if Kubernetes
-        rejects that."""
+        """Store the hash of an app's Secret on its ContextKey resource, so that the two can be
+        matched after a restore of the namespace. Returns the error if Kubernetes rejects the
+        change."""
         meta = key.metadata
         if meta.annotations.get(names.SECRET_HASH) != secret_hash:
             body = {"metadata": {"uid": meta.uid, "annotations": {names.SECRET_HASH: secret_hash}}}
@@ -326,8 +342,8 @@ async def report_orphans(
 
 
 async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
-    """Report on new and changed ContextKeys that their cluster cannot accept keys at the moment.
-    Raises `KubeError`."""
+    """Explain in the status of each unready ContextKey that its API key is delayed, because the
+    cluster is paused or not ready. Raises `KubeError`."""
     meta = cluster.metadata
     why = "is paused" if cluster.spec.paused else "cannot accept keys now; see its status"
     state = Diagnosis("ClusterNotReady", f"ContextCluster {meta.name} {why}.")
@@ -375,14 +391,16 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
 def _published(
     key: ContextKey, secret: Object | None, held: str
 ) -> tuple[context_key.KeyStatus, dict[str, str]]:
-    """Return a ContextKey's status, and the key hashes that its Secret records, by id. If a restore
-    has lost the status, it is rebuilt from the Secret. `held` is the API key in the Secret."""
+    """Find out from an app's Secret which API keys the app has been given. Returns the ContextKey's
+    status, and the hashes of those keys by id. `held` is the API key now in the Secret."""
     status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
     if secret is None or (record := context_key.read_record(key, secret)) is None:
         return status, {}
     # Anyone who may create Secrets could forge a record, so it must match the resource's hash.
     if context_key.secret_hash(record, held) != trusted:
         return status, {}
+    # A restore of the namespace loses the status and the Secret's owner, so the status is rebuilt
+    # from the Secret.
     if not status.key_id or not _owns(key, secret):
         status = context_key.recovered(status, record, held)
     hashes = {key_id: key_hash for key_id, (key_hash, _) in record.previous.items()}

@@ -1,4 +1,4 @@
-"""Reads Secrets."""
+"""Decodes the base64 entries of Kubernetes Secrets."""
 
 import base64
 
@@ -6,7 +6,8 @@ from context_operator.resources.spec import Object
 
 
 class Unusable(Exception):
-    """A problem that the user must solve. The message says how."""
+    """A Secret, certificate or ConfigMap that the cluster needs is missing or invalid. The message
+    tells the user how to fix it."""
 
 
 def entries(secret: Object | None) -> dict[str, str]:

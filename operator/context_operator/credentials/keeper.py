@@ -1,7 +1,7 @@
 """Creates, checks and renews the credentials of a cluster: secrets, API keys and certificates.
 
-Nodes read mounted files again when they change, so nothing here restarts a pod. A secret that
-exists is never generated again. Invalid input replaces nothing.
+Nodes reload their mounted credentials, so no pod is restarted for a change. Existing secrets are
+reused. If the user supplies an invalid credential, the previous one stays in use.
 """
 
 import json
@@ -48,10 +48,10 @@ class Credentials:
     files: str
     """A hash of the credential files that pods mount."""
     probe: str
-    """An API key that only the newest key file contains, which shows whether a node has loaded that
-    file. Empty if there is no such key."""
+    """An API key for testing whether a node has loaded the newest list of API keys, because only
+    that list contains it. Empty if the list has no such key."""
     lacks_certificate: bool = False
-    """Whether TLS for clients cannot be switched on yet."""
+    """Whether the user has asked for TLS for clients, but there is no usable certificate yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,8 @@ class _KeyFile:
 
     lines: list[str]
     issued: dict[str, str]
-    """The lines of the key file that belong to ContextKeys, by key id."""
+    """The entries for the API keys that apps have requested with ContextKey resources, by key
+    id."""
 
 
 class CredentialKeeper:
@@ -81,11 +82,12 @@ class CredentialKeeper:
     async def keep(
         self, cluster: Cluster, *, has_begun: bool, is_plain: bool, is_restoring: bool
     ) -> Credentials:
-        """Create or update all credentials. Raises `Unusable` if pods need a credential that is
-        invalid.
+        """Create or update the cluster's secrets, API keys and certificates. Raises `Unusable` if
+        one that the pods need is missing or invalid.
 
-        `is_plain` means that the cluster is running without TLS for clients. While `is_restoring`,
-        the apps' keys are withheld from the nodes.
+        `has_begun` says that the cluster has started before, and `is_plain` that it now serves
+        clients without TLS. While `is_restoring`, the nodes accept no app's key, so that no write
+        disturbs the restore.
         """
         operator_key = await self._secret(cluster, has_begun)
         if cluster.spec.gateway is not None:
@@ -140,8 +142,10 @@ class CredentialKeeper:
         return NodeAccess(entries(secret).get("operator-key", ""), await self._trust(cluster))
 
     async def _trust(self, cluster: Cluster) -> str:
-        """Read the CA certificates that verify the nodes. This ignores `spec.tls`, because pods
-        keep serving TLS until they restart."""
+        """Read the CA certificates with which the operator verifies the nodes, as PEM. Returns an
+        empty string if there are none."""
+        # `spec.tls` is not checked: after TLS is turned off, pods keep serving it until they
+        # restart.
         name = cluster.metadata.name
         found = await self._get("ConfigMap", cluster, names.authority(name))
         if found is None or not names.is_ours(found, name):
@@ -182,8 +186,8 @@ class CredentialKeeper:
         return entries(await self._get("Secret", cluster, name)).get("operator-key", "")
 
     async def _gateway_secret(self, cluster: Cluster) -> None:
-        """Create the gateways' shared secret if it is missing. Gateways never get the nodes'
-        secret."""
+        """Generate the secret that all of the cluster's gateway pods share, if it is missing. It is
+        separate from the nodes' secret, which gateways must not have."""
         name = names.secrets(cluster.metadata.name)
         if names.GATEWAY_SECRET not in entries(await self._get("Secret", cluster, name)):
             body = {"stringData": {names.GATEWAY_SECRET: secrets.token_hex(32)}}
@@ -237,14 +241,15 @@ class CredentialKeeper:
         before: _KeyFile,
         news: list[str],
     ) -> list[str]:
-        """Rebuild the nodes' key file, and return error messages. ContextKeys are issued and
-        revoked even while the user's Secret of API keys is invalid."""
+        """Rebuild the Secret that lists the API keys which the nodes accept. Returns error
+        messages."""
         errors = []
         try:
             lines = await read_keys(
                 self._kube, cluster, before.issued, has_begun=has_begun, news=news
             )
         except Unusable as problem:
+            # Go on with the previous keys, so that ContextKeys can still be issued and revoked.
             lines = previous_keys(cluster, before.lines, before.issued, operator_key)
             errors = [str(problem)]
         try:
@@ -264,8 +269,8 @@ class CredentialKeeper:
         return errors
 
     async def _key_file(self, cluster: Cluster) -> _KeyFile:
-        """Read the nodes' current key file. The result is empty if its Secret is missing, damaged
-        or not the operator's."""
+        """Read the list of API keys that the nodes currently accept. The result is empty if its
+        Secret is missing, damaged or not the operator's."""
         name = cluster.metadata.name
         found = await self._get("Secret", cluster, names.keys(name))
         if found is None or not names.is_ours(found, name):
@@ -283,7 +288,8 @@ class CredentialKeeper:
 
 
 def _mounted_secrets(cluster: Cluster) -> list[str]:
-    """Return the names of the Secrets with credentials that nodes mount, the key file first."""
+    """Return the names of the Secrets with credentials that nodes mount. The first is the Secret
+    with the accepted API keys."""
     name, postgres = cluster.metadata.name, cluster.spec.archive.postgres
     return [
         names.keys(name),

@@ -1,8 +1,8 @@
-"""Finds the missing Secrets that a cluster's spec names for its pods and Jobs.
+"""Reports Secrets that a cluster's spec refers to, but that do not exist.
 
-Most are mounted as optional, so that nodes start without them, and Kubernetes reports nothing. The
-Secrets of API keys, certificates and restores are checked where the operator reads them. Those of
-`podTemplate` keep a pod from starting, which `planning/causes.py` reports.
+Pods mount most Secrets as optional, so Kubernetes itself would not report a missing one. Secrets
+for API keys, certificates and restores are checked by the code that reads them, and Secrets in
+`podTemplate` by `planning/causes.py`.
 """
 
 from collections.abc import Iterator

@@ -18,13 +18,13 @@ from context_operator.resources.spec import Cluster, Object
 from context_operator.resources.tls import Pair
 
 SETTLE = timedelta(minutes=3)
-"""Time after which every node has read a changed file: kubelet updates files in little more than a
-minute, and nodes check them every second."""
+"""How long to wait after changing a TLS Secret until every node can be assumed to have loaded it.
+Kubelet takes a little over a minute to update mounted files."""
 
 
 PEERS_AGAIN = timedelta(seconds=30)
-"""How often the certificate for connections between nodes is checked. Changes of the spec do not
-affect that certificate."""
+"""How often the operator checks whether the certificate for connections between nodes needs
+renewal."""
 
 CHECK_AGAIN = timedelta(minutes=10)
 """Time after which a valid certificate is checked again, because it can expire."""
@@ -41,8 +41,8 @@ class MountedTls:
 
 
 class TlsKeeper:
-    """Creates, checks and renews a cluster's certificates. Takes the same arguments as
-    `CredentialKeeper`."""
+    """Creates, checks and renews a cluster's TLS certificates. `apply` applies a Kubernetes object,
+    and `crash` lets tests end the process between two writes."""
 
     def __init__(
         self,
@@ -60,8 +60,8 @@ class TlsKeeper:
         checked."""
 
     async def keep_for_peers(self, cluster: Cluster) -> None:
-        """Create or renew the certificate for connections between nodes. Raises `Unusable`,
-        `Foreign`."""
+        """Create or renew the certificate for connections between nodes. Raises `Unusable` if the
+        CA is invalid, and `Foreign` if the certificate's Secret belongs to another owner."""
         name, now = cluster.metadata.name, datetime.fromisoformat(self._now())
         uid, last = cluster.metadata.uid, self._peers_kept
         if last is not None and last[0] == uid and abs(now - last[1]) < PEERS_AGAIN:
@@ -76,11 +76,12 @@ class TlsKeeper:
         self._peers_kept = uid, now
 
     async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
-        """Create or renew the certificate that nodes present to clients. Raises `Unusable`,
-        `Foreign`.
+        """Create or renew the certificate that nodes present to clients. Raises `Unusable` if it is
+        missing or invalid, and `Foreign` if a needed object belongs to another owner.
 
-        If TLS `is_in_use`, a new CA is introduced gradually, and a status message is returned until
-        the nodes switch to it.
+        If clients already use TLS (`is_in_use`), a switch to another CA is delayed so that they can
+        learn to trust it. Returns a status message during that delay, and otherwise an empty
+        string.
         """
         name, now = names.tls(cluster.metadata.name), datetime.fromisoformat(self._now())
         mounted = parse_tls_secret(await self._get("Secret", cluster, name))

@@ -1,5 +1,6 @@
-"""Decides the next safe step and the status, from the reports of Kubernetes and the nodes. Pure.
+"""Decides what the operator should do next to a cluster, and computes the cluster's status. The
+input is what Kubernetes and the nodes report; this package does no I/O.
 
-decision = plan(desired, observed)  # decision.step is one of steps.py, such as DeletePod
-status = build_status(cluster, desired, observed, ReconcileOutcome(decision, image), now)
+    decision = plan(desired, observed)  # decision.step is an action, such as DeletePod
+    status = build_status(cluster, desired, observed, ReconcileOutcome(decision, image), now)
 """

@@ -109,8 +109,9 @@ def to_seconds(time: str) -> str:
 
 
 def erasure_fields(state: job_state.JobState, created_at: str, destination: str) -> Object:
-    """Convert the result of a Job that records erased data at the backup destination to fields of
-    `status.backup`. Returns {} while the Job is unfinished."""
+    """Return the fields of `status.backup` that report an erasure Job's result, or {} while it
+    runs. Such a Job stores a list of erased data next to the backups, so that a restore does not
+    bring that data back."""
     tried = {"erasuresTriedAt": created_at}
     match state:
         case job_state.Succeeded({"other_clusters": others}):
@@ -128,17 +129,19 @@ def erasure_fields(state: job_state.JobState, created_at: str, destination: str)
 def summarize(
     cluster: Cluster, backups: Sequence[Backup], observed: Observed, erasures: Object
 ) -> BackupSummary:
-    """Compute a cluster's `status.backup` and its `BackupHealthy` condition.
+    """Compute a cluster's `status.backup`, with its last successful and last failed backup, and its
+    `BackupHealthy` condition.
 
-    `backups` are the ContextBackups with this cluster's id, and `erasures` comes from
-    `erasure_fields`. Backups made with the command line count too, because the nodes report them.
-    Deleting a ContextBackup does not change the summary.
+    `backups` are the cluster's ContextBackup resources. `erasures` holds further status fields, on
+    whether the list of erased data was saved with the backups.
     """
     # A cluster that has started over under a new id must not claim its predecessor's backups.
     is_same = observed.cluster_id in ("", cluster.status.get("clusterId"))
     earlier = cluster.status.get("backup") if is_same else None
+    # Starting from the stored status keeps the results of ContextBackups that were deleted since.
     fields: Object = {**(earlier or {}), **erasures}
     news: list[Object] = []
+    # The nodes also know of backups that were made with the command line.
     if observed.view is not None and (last := observed.view.last_backup) is not None:
         news.append({"lastSuccessAt": to_seconds(last.started_at), "lastSuccessName": last.name})
     for backup in backups:
@@ -194,8 +197,9 @@ def _condition(
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
-    """Return whether, after a finished restore, `bootstrap.fromBackup` points to something other
-    than the newest backup in the destination `where`."""
+    """Return whether recreating an already restored cluster would bring back outdated data. That is
+    so if `spec.bootstrap.fromBackup` still names a specific backup, or a location other than
+    `where`, to which new backups go."""
     wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
     if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):
         return False

@@ -1,7 +1,8 @@
-"""Finds why a pod does not run, in Kubernetes' own words, and says what to do.
+"""Explains why a pod does not run, with Kubernetes' error message and advice for the user.
 
-Kubernetes never says that it has given up. So each cause has a time after which it is reported, and
-a longer one after which a person must help.
+Kubernetes retries forever, so only time shows whether a problem is permanent. Each kind of problem
+has a delay before it appears in the cluster's status, and a longer one before the user is asked to
+act.
 """
 
 import math
@@ -24,8 +25,8 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 SLOW_S = 600.0
-"""How long to allow for slow infrastructure, such as adding or restarting a machine or creating a
-volume."""
+"""How long a pod may wait for slow infrastructure, such as a new machine or volume, before the
+cluster's status asks the user to act."""
 
 CHANGES = ("Bootstrap", "ScaleUp", "RollingUpdate")
 """The operations that start pods with an untested spec. A pod that fails during one probably fails
@@ -48,9 +49,8 @@ class Evidence:
 
 
 def suspects(desired: Desired, observed: Observed) -> list[int]:
-    """Return the numbers of the pods to investigate, which are missing or not ready. Pods that are
-    about to be replaced or are on a lost machine are left out, because they say nothing about the
-    current spec."""
+    """Return the numbers of the missing or unready pods whose failure should be diagnosed. Skips
+    pods that are about to be replaced anyway, and pods on a lost machine."""
     if observed.is_hibernating:
         return []
     pods = {pod.ordinal: pod for pod in observed.pods}
@@ -157,8 +157,8 @@ class Causes:
         return self._stuck(pod, found, subject)
 
     def _crash(self, pod: str, container: Object) -> Cause | None:
-        """Diagnose a crashing container. The reason stays the same through the cycle of exit,
-        back-off and restart."""
+        """Explain why a pod's container has crashed, or return None if it has not crashed or has
+        recovered. A crash loop is reported even in the moments when the container runs."""
         state = container.get("state") or {}
         ended = state.get("terminated") or (container.get("lastState") or {}).get("terminated")
         waits = (state.get("waiting") or {}).get("reason", "CrashLoopBackOff")

@@ -28,12 +28,13 @@ def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, 
 
 
 def lack(cluster: Cluster, state: GatewayState) -> Diagnosis | None:
-    """Return why the gateway keeps the cluster from being `Ready`, or None. A failing model server
-    does not count, nor does an autoscaler or a drain that replaces some pods of a ready cluster."""
+    """Return why the gateway keeps the cluster from being `Ready`: it is down, cannot reach the
+    nodes, or is being updated. Returns None otherwise, even if the model server is failing."""
     if not _is_wanted(cluster):
         return None
     if (found := _outage(cluster, state)) is not None:
         return found
+    # A ready cluster stays ready while an autoscaler or a drain replaces some gateway pods.
     if state.is_rolled_out or is_settled(cluster):
         return None
     return Diagnosis("GatewayUpdating", f"Waiting for the new pods of {_deployment(cluster)}.")

@@ -1,8 +1,8 @@
-"""Decides whether a cluster is degraded or stalled, and which changes of its spec are still
-pending.
+"""Decides whether a cluster is unhealthy (`Degraded`), needs the user's help (`Stalled`), or is
+still applying a change of its spec.
 
-A restart, an election or a planned move is not a fault unless it takes unusually long. A ready
-cluster stays ready through gaps of a few seconds.
+A restart, an election or a planned move of replicas counts as unhealthy only if it takes unusually
+long.
 """
 
 from context_operator.planning import wording
@@ -17,17 +17,20 @@ GRACE_S = 10.0
 reports a fault."""
 
 RECOVERY_S = 300.0
-"""Normal time for pods to start, and for replicas to catch up after that."""
+"""How long pods may take to start, or replicas to catch up, before the cluster is reported as
+degraded."""
 
 RECOVERING = "Recovering"
-"""The reason of the `Degraded` condition between the end of a fault and full health."""
+"""The reason that the `Degraded` condition shows when a failure is over, but pods are still
+starting or replicas catching up."""
 
 ENDING = ("ForeignVolumes", "DataMissing")
-"""The reasons which mean that the cluster cannot serve at all until the user acts."""
+"""The status reasons for volumes that hold another cluster's data or have lost their data. The
+cluster cannot serve at all until the user fixes that."""
 
 STALLING = (*ENDING, "RebalanceDisabled")
-"""The reasons for a blocked change that mark the cluster as `Stalled`, because the user must
-act."""
+"""The status reasons for obstacles that only the user can remove, such as lost volumes. They set
+the cluster's `Stalled` condition."""
 
 
 def is_settled(cluster: Cluster) -> bool:
@@ -45,8 +48,9 @@ def was_available(cluster: Cluster) -> bool:
 
 
 def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
-    """Combine all problems that need the user into one diagnosis, with the first reason and all
-    messages. Returns None if there are none."""
+    """Return the reason and message for the cluster's `Stalled` condition, which lists the problems
+    that only the user can solve, or None if there are none. Of several problems, the first gives
+    the reason, and their messages are joined."""
     rejection, volumes = outcome.decision.rejection, outcome.volumes
     declared = (
         rejection if rejection is not None and rejection.reason in STALLING else None,
@@ -97,8 +101,8 @@ def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) ->
 def _is_expected(
     lack: Diagnosis, cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
 ) -> bool:
-    """Return whether the problem `lack` is only a restart, an election or a replica move that is
-    within its normal time."""
+    """Return whether a health problem (`lack`) is a normal, temporary effect of a restart, an
+    election or a replica move, and so should not be reported as a failure."""
     if lack.reason == "DiskFull" or any(
         not (pod.is_ready or pod.is_restarting) for pod in observed.pods
     ):

@@ -31,8 +31,8 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class Succeeded:
-    """The Job has succeeded. `result` is the command's JSON output, and `removed` names the newest
-    of the backups that were pruned afterwards."""
+    """A backup or restore Job has succeeded. `result` is its command's JSON output. `removed` names
+    the old backups that the Job deleted; a long list is cut to its newest names."""
 
     result: Object
     removed: tuple[str, ...] = ()
@@ -41,7 +41,8 @@ class Succeeded:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The Job has failed for good. `reason` is one word, as in conditions."""
+    """A backup or restore Job has failed and will not be retried. `reason` is a code such as
+    `TimedOut`, and `cause` is the error message."""
 
     reason: str
     cause: str

@@ -1,5 +1,5 @@
-"""What the status says about machines: which are lost, and whether the loss of one would stop a
-shard. Each message names the machine and the next command."""
+"""Reports in a cluster's status which machines are lost, and whether losing one would stop a shard.
+The messages name the machine and suggest a command to fix the problem."""
 
 from collections import Counter
 
@@ -61,8 +61,8 @@ def _repair_progress(
 
 
 def condition(cluster: Cluster, observed: Observed) -> tuple[bool | None, str, str]:
-    """Return the status, reason and message of the `SurvivesMachineLoss` condition. It does not
-    affect `Ready`."""
+    """Return the status, reason and message of the `SurvivesMachineLoss` condition, which says
+    whether every shard would keep its quorum if any one machine failed."""
     view = observed.view
     if view is None:
         return None, "NoResponse", "No node reports the state of the cluster."

@@ -1,8 +1,8 @@
-"""Decides what to do about lost machines, and about machines with too many pods.
+"""Decides what to do about lost machines, and about machines that run too many of a cluster's pods.
 
-The replicas of a lost node are copied to live nodes if those can take them
-(`health/cluster_view.py`). Otherwise its pod starts again with an empty volume, but only when a
-free machine was found: until then the old volume is the best chance of a full set of replicas.
+A lost node's replicas are rebuilt on the remaining nodes if possible. Otherwise its pod restarts on
+a spare machine, with an empty volume. Until there is a spare machine, the old volume is kept in
+case the lost machine returns.
 """
 
 from collections import Counter
@@ -80,8 +80,9 @@ def needs_machine(desired: Desired, observed: Observed) -> int | None:
 
 
 def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
-    """Return whether a shard can lose node `number`: the shard has a leader, and an up-to-date
-    majority without that node. If the node is still alive, all other voters must be up to date."""
+    """Return whether a shard stays available if the data of node `number` is deleted. The shard
+    needs a leader and an up-to-date majority among its other voters. Deleting a live node's data
+    (`is_alive`) requires all other voters to be up to date."""
     voters = [one for one in shard.replicas if one.is_voter]
     if all(one.node != number for one in voters):
         # No voter is known if all are unreachable, so the member may be one.
@@ -95,22 +96,22 @@ def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
 
 
 def release_surplus(observed: Observed) -> Decision | None:
-    """Plan to force-delete a scaled-down pod that is stuck on a lost machine. This is safe because
-    its node was removed, so the cluster rejects it if it still runs."""
+    """Plan to force-delete a pod that a scale-down has removed, but that cannot terminate because
+    its machine is lost. Returns None if there is no such pod."""
     members = members_by_ordinal(observed)
     for pod in observed.pods:
         is_surplus = pod.ordinal >= (observed.set_replicas or 0) and pod.ordinal not in members
         if is_surplus and pod.is_machine_lost:
             name = f"pod {pod.ordinal}"
+            # Force is safe: the pod's node was removed, so the cluster rejects it if it still runs.
             step = DeletePod(pod.ordinal, pod.uid, is_forced=True)
             return Decision(step, "ScaleDown", name, f"Deleting {name}, whose machine is lost.")
     return None
 
 
 def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
-    """Return a pod that must change machines before a scale-down, because its machine would
-    otherwise hold a majority of the replicas. Returns None if no machine would, or if the machines
-    that become free would not help."""
+    """Return a pod to move to another machine before a scale-down, so that no machine ends up with
+    a majority of a shard's replicas. Returns None if no move is needed or none would help."""
     machines = {
         ordinal: node.machine or node.name
         for ordinal, node in members_by_ordinal(observed).items()
@@ -128,15 +129,16 @@ def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
 
 
 def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
-    """Return the pod that must change machines before a scale-down, unless it has already been
-    restarted for that purpose."""
+    """Return the pod to restart on another machine, so that a scale-down does not leave most
+    replicas on one machine. Returns None if there is no such pod, a restart was already tried, or
+    automatic restarts are off."""
     pod = crowded_pod(desired, observed)
     return pod if pod and desired.rolls and pod.staying != str(desired.replicas) else None
 
 
 def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
-    """Return the next step in moving a pod from a crowded machine to one that the scale-down frees.
-    The pod is drained first, because the new machine holds replicas of the same shards."""
+    """Return the next action in moving a pod to another machine, when a scale-down would otherwise
+    leave most replicas on one machine. Returns None if no pod has to move."""
     pod = crowded_pod(desired, observed)
     if pod is None:
         return None
@@ -157,6 +159,7 @@ def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision 
             " cluster drain` for the pods that leave.",
         )
         return Decision(Wait(), "ScaleDown", name, why.sentence, why, stall=why)
+    # Drain the pod first, because its new machine still holds replicas of the same shards.
     if not member.draining:
         return Decision(MarkNodes((member.number,), True), "ScaleDown", name, moves)
     return Decision(DeletePod(pod.ordinal, pod.uid), "ScaleDown", name, moves)

@@ -1,5 +1,5 @@
-"""The input of the planner: the wanted and the observed state of a cluster, from Kubernetes objects
-and the responses of the nodes."""
+"""Describes a cluster as the user wants it (`Desired`), and as Kubernetes and the nodes report it
+(`Observed`). The operator compares the two to choose its next action."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -20,7 +20,8 @@ VOLUME_ELSEWHERE = ("volume node affinity conflict", "PersistentVolume's node af
 MACHINE_BUSY = ("were unschedulable", "Insufficient", "Too many pods")
 
 START_S = 300.0
-"""Normal time for the start of a pod. A node with much data reads its log first."""
+"""How long a pod may take to become ready before that counts as a problem. It is generous, because
+a node must first replay its Raft log."""
 
 SCHEDULE_S = 30.0
 """Normal time for a pod to be scheduled, including the creation of its volume."""
@@ -31,7 +32,8 @@ STOP_LATE_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Desired:
-    """The settings of the custom resource that the planner uses."""
+    """The state that the user wants a cluster to have, such as its number of pods, taken from the
+    ContextCluster."""
 
     replicas: int
     factor: int
@@ -41,8 +43,8 @@ class Desired:
     """Whether the operator restarts pods to apply changed settings."""
     paused: bool = False
     replace: int | None = None
-    """The number of the pod whose volume should be replaced, or -1 if the annotation that asks for
-    this is invalid."""
+    """The number of the pod that the user wants restarted with an empty volume, from the cluster's
+    `replace` annotation. None without the annotation, and -1 if it is invalid."""
     repair_after_s: float = 0.0
     """Time after which the replicas of an unreachable node are replaced; 0: never."""
     replaces_volumes: bool = False
@@ -51,8 +53,8 @@ class Desired:
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """A pod of the StatefulSet. `state`: the node's own report (`SelfView.state`), empty if it did
-    not respond or was not asked."""
+    """The observed state of a pod that runs a node. `state` is what the node says about itself
+    (`starting`, `waiting` or `member`), or empty if it did not respond or was not asked."""
 
     ordinal: int
     uid: str
@@ -74,7 +76,9 @@ class Pod:
     is_volume_stranded: bool = False
     """Whether the pod cannot be scheduled because no remaining machine can reach its volume."""
     staying: str = ""
-    """The target size of the scale-down during which the pod was created, or an empty string."""
+    """If the pod was created during a scale-down, the number of pods that the cluster was shrinking
+    to. Otherwise empty. It keeps the operator from trying twice to move the pod to another
+    machine."""
     image: str = ""
 
 
@@ -89,19 +93,21 @@ class Observed:
     pods: tuple[Pod, ...]
     view: ClusterView | None
     ordinals: Mapping[int, int]
-    """Maps node numbers to pod numbers, for the nodes that are named after pods of this
-    StatefulSet."""
+    """Maps each node's number in the Raft cluster to the ordinal of its pod, such as 2 for
+    `demo-2`. Nodes outside the StatefulSet are left out."""
     kept: int = 0
-    """How many pods to start so that all existing data is used again. Set only while the
-    StatefulSet is missing or hibernating."""
+    """How many pods are needed to bring all of a stopped cluster's data back online. It is 0 unless
+    the StatefulSet is missing or scaled to zero."""
     has_free_machine: bool = False
-    """Whether a probe pod has found a free machine that could run a node."""
+    """Whether Kubernetes has a spare machine for a node whose own machine is lost, as shown by
+    scheduling a test pod."""
     set_hash: str = ""
     """The hash of the settings in the StatefulSet's current pod template."""
     is_restoring: bool = False
     """Whether the restore of `spec.bootstrap.fromBackup` is not complete yet."""
     is_hibernating: bool = False
-    """Whether `spec.hibernate` is in force. No node is asked then, so nothing is repaired."""
+    """Whether the user has shut the cluster down with `spec.hibernate`, which stops all pods but
+    keeps their volumes."""
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
@@ -121,11 +127,12 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
 
 
 def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
-    """Return the cluster, annotated with the latest restart requests from its `restartedAt`
-    annotation and from `kubectl rollout restart`. A request is remembered after it is removed or
-    reverted, because otherwise the pods would restart again."""
+    """Return a copy of the cluster whose annotations hold the user's latest requests to restart its
+    pods, made with the `restartedAt` annotation or `kubectl rollout restart`."""
     if stateful_set is None:
         return cluster
+    # The StatefulSet remembers requests that were removed or reverted since. Forgetting one would
+    # change the pods' hash, and restart them again.
     held = stateful_set["metadata"].get("annotations") or {}
     kept = {name: held[name] for name in names.RESTART_RECORDS if name in held}
     of_pods = stateful_set["spec"]["template"]["metadata"].get("annotations") or {}
@@ -149,8 +156,8 @@ def build_observed(
     view: ClusterView | None,
     now: str,
 ) -> Observed:
-    """Combine Kubernetes objects and the nodes' responses into the planner's input. `now` is RFC
-    3339."""
+    """Combine Kubernetes objects and the nodes' responses into one description of the cluster's
+    current state. `now` is the current time in RFC 3339."""
     data = identity.get("data") or {}
     members = (
         ()
@@ -221,8 +228,8 @@ def _is_machine_lost(meta: Object, conditions: Mapping[str, Object], now: str) -
 
 
 def _is_volume_stranded(conditions: Mapping[str, Object]) -> bool:
-    """Return whether the scheduler's message says that no machine can reach a pod's volume. A
-    machine that is only cordoned or full does not count as lost."""
+    """Return whether a pod cannot be scheduled because its volume is tied to a machine that is
+    gone. Returns False if that machine may only be cordoned or full."""
     said = conditions.get("PodScheduled", {}).get("message", "")
     return any(one in said for one in VOLUME_ELSEWHERE) and not any(
         one in said for one in MACHINE_BUSY
@@ -312,8 +319,9 @@ def offers_tls(cluster: Cluster, observed: Observed) -> bool:
 
 
 def working_image(observed: Observed, wanted: str) -> str:
-    """Choose an image that is known to run: `wanted`, unless the ready pods all use another. The
-    wanted image may not exist."""
+    """Choose the container image for the gateway and backup Jobs. This is `wanted`, unless all
+    ready nodes still run another image. Then theirs is used, because `wanted` might be mistyped or
+    broken."""
     images = [pod.image for pod in observed.pods if pod.is_ready and pod.image]
     return images[0] if images and wanted not in images else wanted
 
@@ -324,9 +332,9 @@ def without_tls(cluster: Cluster) -> Cluster:
 
 
 def choose_image(cluster: Cluster, pinned: str, operator_image: str) -> str:
-    """Choose the nodes' image: `spec.image`, else `spec.version`, else `pinned`. `pinned` is the
-    default that was recorded when the cluster first needed one, so a newer operator does not change
-    it."""
+    """Choose the nodes' container image from `spec.image` or `spec.version`. If neither is set, use
+    `pinned`, the default recorded for this cluster earlier, so that upgrading the operator does not
+    upgrade the nodes. The last resort is `operator_image`."""
     if cluster.spec.image is not None:
         return cluster.spec.image
     if cluster.spec.version is not None:
@@ -349,7 +357,8 @@ def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:
 
 
 def holds_replicas(view: ClusterView, number: int) -> bool:
-    """Return whether a node has a replica of any shard, including the system shard."""
+    """Return whether the node with this number holds any replica, even if only of the shard with
+    the cluster's member list."""
     return any(one.node == number for shard in view.shards for one in shard.replicas)
 
 
@@ -366,10 +375,11 @@ def stranded_members(observed: Observed) -> dict[int, NodeView]:
 
 
 def vacated(observed: Observed) -> set[int]:
-    """Return the numbers of the pods on lost machines that no longer hold replicas. No step waits
-    for these pods. A pod that fails for any other reason still blocks a rollout, so bad settings do
-    not spread."""
+    """Return the numbers of the pods whose machine is lost, and whose replicas have all been
+    rebuilt elsewhere. A rolling update need not wait for these pods."""
     view = observed.view
+    # A pod that fails for any other reason must block a rollout, so that bad settings do not
+    # spread.
     return {
         ordinal
         for ordinal, node in stranded_members(observed).items()

@@ -1,17 +1,15 @@
-"""Decides the next safe step for a cluster on Kubernetes.
+"""Chooses the operator's next safe action for a cluster, such as restarting or removing a pod.
 
-`placement/planner.py` decides which replica goes to which node; this package decides when. Pure:
-the same input gives the same decision, so a restarted operator continues where the last one
-stopped.
+The choice depends only on the desired and the observed state, so a restarted operator continues
+where the last one stopped. `placement/planner.py` decides where replicas go, and this module when
+they move.
 
-- A cluster is started only if its identity says that it never was, and all pods report empty
-  volumes.
-- A running pod is restarted only while all other pods are ready and all shards are complete.
-- A pod or volume is removed only when the shards are complete without it. Hibernation stops all
-  pods, and keeps their volumes.
-- A pod is deleted by force only if its machine is lost and its member is given up.
-- Missing responses count as unsafe: without a view of the cluster, no step is taken that could cost
-  a replica.
+- A cluster is bootstrapped only if it is recorded as never started, and all volumes are empty.
+- A running pod is restarted only while all other pods are ready and no shard lacks a replica.
+- A pod or volume is removed only when no shard depends on it. The exception is `spec.hibernate`,
+  which stops all pods and keeps their volumes.
+- A pod is deleted by force only if its machine is lost and its node is being removed for good.
+- While no node reports the cluster's state, nothing is done that could lose a replica.
 """
 
 from collections.abc import Mapping
@@ -155,9 +153,9 @@ def _bootstrap(desired: Desired, observed: Observed) -> Decision:
 
 
 def _can_resize(desired: Desired, observed: Observed, pods: Mapping[int, Pod]) -> bool:
-    """Return whether the number of pods may change before the cluster is bootstrapped. Adding pods
-    is always safe. Removing pods is safe only while pod 0, which bootstraps the cluster, is still
-    waiting."""
+    """Return whether the number of pods may change while the cluster is being created. Adding pods
+    is always safe. Removing pods is safe only if pod 0 confirms that it has not started the cluster
+    yet, so that no pod holds data."""
     return desired.replicas > (observed.set_replicas or 0) or (
         0 in pods and pods[0].state == "waiting"
     )

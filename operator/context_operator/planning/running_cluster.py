@@ -54,8 +54,8 @@ class RunningCluster:
         self._remark = ""
 
     def decide(self) -> Decision:
-        """Choose the next step. A blocked change does not hold up the others: the decision contains
-        the first possible step, and the reason for the first blocked change."""
+        """Choose the most urgent action that is possible now, such as adding pods or restarting
+        one. If a more urgent change is blocked, the decision also says why."""
         # In order of priority. Steps that add pods or restore replicas come before scaling down and
         # restarts, which need healthy shards.
         attempts = (
@@ -159,8 +159,8 @@ class RunningCluster:
         return Decision(step, "Replace", name, f"Deleting the volume of {name}.")
 
     def _superseded(self) -> Decision | None:
-        """Plan to drain and remove the nodes whose volume is gone, because a newer node has their
-        name or their pod was scaled away."""
+        """Plan to drain and remove dead nodes that can never return: their pod has rejoined as a
+        new node with an empty volume, or was removed by a scale-down."""
         gone = [node for node in self._view.nodes if self._is_gone(node)]
         has_left = all(self._observed.ordinals[node.number] >= self._size for node in gone)
         operation = "ScaleDown" if has_left else "Replace"
@@ -352,9 +352,9 @@ class RunningCluster:
         )
 
     def _is_stuck(self, pod: Pod) -> bool:
-        """Return whether an unready pod should be restarted out of turn: no pod is ready with its
-        outdated settings, and no shard needs it. Otherwise the rolling update would wait for it
-        forever, for example when only a sidecar fails."""
+        """Return whether a rolling update should restart an unready pod instead of waiting for it
+        forever. That is so if the pod has old settings with which no pod is ready, and all voters
+        on other nodes are up to date."""
         member = self._current.get(pod.ordinal)
         return (
             pod.restart_hash != self._desired.restart_hash

@@ -18,11 +18,11 @@ replication factor."""
 def keep_factor(
     cluster: Cluster, desired: Desired, observed: Observed
 ) -> tuple[Cluster, Desired, Diagnosis | None]:
-    """Keep a scale-down from lowering the replication factor. Returns the cluster and desired
-    state, with `replicas` raised if necessary, and an explanation if it was raised.
+    """Keep a replicated cluster at three nodes when the user asks for fewer, because it would be
+    left with one copy of the data. The user can allow that by setting `shards.replicationFactor`.
 
-    Only `shards.replicationFactor` lowers the factor. The current factor is read from the shards,
-    so a scale-up whose pods never ran can be undone.
+    Returns the cluster and the desired state, with `replicas` raised if necessary, and an
+    explanation if it was raised.
     """
     factor = FACTOR_DEFAULT_MAX
     if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:
@@ -31,6 +31,8 @@ def keep_factor(
         # No node responds, so the last decision stands.
         is_kept = find_condition(cluster, "ScaleAllowed").get("reason") == KEEPS_FACTOR
     else:
+        # Look at the shards' actual replicas, so that a scale-up whose pods never ran can be
+        # undone.
         is_kept = _is_replicated(observed.view)
     if not is_kept:
         return cluster, desired, None
@@ -44,15 +46,12 @@ def keep_factor(
 
 
 def smallest_size(desired: Desired, observed: Observed) -> int:
-    """Return the smallest number of pods to which the cluster can shrink now, but no fewer than
-    desired.
-
-    Enough of the remaining pods must be running to hold all replicas of a shard. The scale-down
-    waits for a remaining pod that is restarting, but not for one that cannot run, because that pod
-    may need the resources that become free.
-    """
+    """Return the smallest number of pods to which the cluster can safely shrink now, but no fewer
+    than desired. Enough of the remaining pods must be running to hold all replicas of a shard."""
     size = observed.set_replicas or 0
     pods = {pod.ordinal: pod for pod in observed.pods}
+    # Wait for a remaining pod that is restarting. Do not wait for one that cannot run, because it
+    # may need the resources that the scale-down frees.
     if any(
         ordinal not in pods or pods[ordinal].is_restarting
         for ordinal in range(min(desired.replicas, size))

@@ -34,8 +34,8 @@ class Wording:
     effect: str
     """A sentence on what a failure of the service means for apps."""
     reasons: Mapping[str, str] = field(default_factory=dict)
-    """Maps the failure causes that nodes report to condition reasons, where the default conversion
-    does not fit."""
+    """Maps a node's code for a failure to the reason shown in the Kubernetes condition, such as
+    `late` to `LagHigh`. Codes that are not listed get a default, usually their CamelCase form."""
 
 
 SERVICES = {
@@ -90,8 +90,9 @@ def conditions(cluster: Cluster, observed: Observed) -> list[tuple[str, bool | N
 
 
 def fault(cluster: Cluster, observed: Observed) -> Diagnosis | None:
-    """Return the failure of an external service that degrades the cluster, if any. Only the bucket
-    for files counts, because windows can be read without the other services."""
+    """Return the error if the bucket for attached files is failing, or else None. It is the only
+    external service whose failure marks the cluster as degraded, because windows can be read
+    without the others."""
     is_healthy, _, message = _condition(OutsideService.FILES, cluster, observed)
     return Diagnosis("FilesUnavailable", message) if is_healthy is False else None
 

@@ -21,12 +21,13 @@ LACKS = SILENCE | {"DiskFull", "PodsNotReady", "UnderReplicated", "CatchingUp"}
 
 
 def find_shortfall(observed: Observed) -> Diagnosis | None:
-    """Return the cluster's worst health problem. Returns None if every pod is ready, every node
-    responds, and every shard has a leader and all its replicas. Before bootstrap, only pods that
-    cannot run count."""
+    """Return the cluster's worst health problem, such as a lost quorum or a full disk. Returns None
+    if every pod is ready, every node responds, and every shard has a leader and all its
+    replicas."""
     if observed.is_hibernating:
         return None
     errors = [pod for pod in observed.pods if pod.error]
+    # No pod can be ready before the cluster has started, so only pods that cannot run count.
     if not observed.is_bootstrapped:
         return _unready([errors[0].ordinal], errors[0].error) if errors else None
     error = f" Pod {errors[0].ordinal}: {errors[0].error}" if errors else ""

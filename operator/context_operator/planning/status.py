@@ -1,7 +1,7 @@
-"""The status of a cluster, rendered in every reconcile. Pure: the time is an argument.
+"""Builds the `status` of a ContextCluster from the results of a reconcile, without I/O.
 
-All conditions are present from the first reconcile on. `lastTransitionTime` changes only with the
-condition's status.
+The status always has every condition. A condition's `lastTransitionTime` changes only when it
+switches between True, False and Unknown.
 """
 
 from collections.abc import Sequence
@@ -192,8 +192,9 @@ def merged(
 
 
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
-    """Choose the problem that the `Ready` condition reports. A stall is preferred because it tells
-    the user what to do, but it must not hide a lost quorum."""
+    """Choose which problem the `Ready` condition shows: one that the user must solve (`stall`), or
+    the cluster's bad health (`fault`). The first wins because it says what to do, unless a shard
+    has lost its quorum."""
     return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
 
 

@@ -9,16 +9,17 @@ from typing import NamedTuple
 from context_operator.resources.spec import Object
 
 STALL_S = 60.0
-"""How long a problem must last before the resource is marked as `Stalled`. Until then a missing
-object of the same deployment, such as a Secret, may still arrive."""
+"""How long a problem must last before the resource's `Stalled` condition asks the user to act. The
+delay avoids false alarms, as when a Secret is created just after the cluster that needs it."""
 
 HIBERNATED, RESUME = "Hibernated", "Resume"
-"""The condition reason of a hibernating cluster, and the name of the operation that wakes it."""
+"""The names that the status shows while all pods are stopped by `spec.hibernate`, and while they
+start again afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Do nothing, and look again later."""
+    """The operator's decision to take no action on the cluster in this reconcile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +31,8 @@ class Bootstrap:
 
 @dataclass(frozen=True, slots=True)
 class RecordBootstrap:
-    """Record in the identity ConfigMap that the cluster has been bootstrapped."""
+    """Record in a ConfigMap that the cluster has started, so that it is never bootstrapped a second
+    time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +72,8 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class TransferLeaders:
-    """Move the leaders of a pod away. `leaders` has pairs of a shard and its new leader's node."""
+    """Hand the leadership of shards to other nodes before pod `ordinal` is deleted. `leaders` holds
+    (shard, new leader's node number) pairs."""
 
     ordinal: int
     leaders: tuple[tuple[int, int], ...]
@@ -97,7 +100,8 @@ class DeleteVolume:
 
 @dataclass(frozen=True, slots=True)
 class RequestReplace:
-    """Set the annotation that replaces the volume of a pod, as a user would."""
+    """Request that a pod restart with a new, empty volume, by setting the ContextCluster's
+    `replace` annotation as a user would."""
 
     ordinal: int
 
@@ -127,7 +131,8 @@ class Diagnosis(NamedTuple):
 
 
 class BackupSummary(NamedTuple):
-    """`status.backup`, and the status, reason and message of the condition BackupHealthy."""
+    """What a cluster's status says about its backups: the fields of `status.backup`, and the
+    `BackupHealthy` condition."""
 
     fields: Object
     is_healthy: bool | None
@@ -147,9 +152,10 @@ class Cause:
     said: str
     advice: str
     report_s: float = 10.0
-    """How long the problem must last before the status reports it."""
+    """How long a pod must have this problem before the cluster's status reports it."""
     stall_s: float = STALL_S
-    """How long the problem must last before the cluster is marked as `Stalled`."""
+    """How long a pod must have this problem before the cluster's `Stalled` condition asks the user
+    to act."""
 
     @property
     def sentence(self) -> str:
@@ -171,34 +177,40 @@ class VolumeReport:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The step that the planner has chosen, with its explanation for the status."""
+    """The operator's next action on a cluster, such as deleting a pod, with the texts that describe
+    it in the cluster's status."""
 
     step: Step
     operation: str = ""
-    """The operation that the step is part of, such as `ScaleDown`, or an empty string."""
+    """The larger change that the operator's next action belongs to, such as `ScaleDown`, or an
+    empty string."""
     target: str = ""
-    """The pods or nodes that the step affects."""
+    """The pods or nodes that the operator's next action affects, as text for the status, such as
+    `pods 3, 4`."""
     sentence: str = ""
     """A status message that says what the operator is doing or waiting for."""
     rejection: Diagnosis | None = None
-    """Why a requested change is not made."""
+    """Why a change that the user has asked for, such as a scale-down, cannot be made now. None if
+    nothing is blocked."""
     refused_operation: str = ""
-    """The operation that is blocked, if the chosen step belongs to a different one."""
+    """The name of a blocked change, such as `ScaleDown`, while the operator goes on with other
+    work. Otherwise empty."""
     stall: Diagnosis | None = None
     """A problem that the user must solve, which marks the cluster as `Stalled`."""
 
 
 @dataclass(frozen=True, slots=True)
 class GatewayState:
-    """The pods of a cluster's gateway."""
+    """How many of a cluster's gateway pods are ready, and whether they can reach the nodes and the
+    model server."""
 
     ready: int = 0
     is_rolled_out: bool = False
     """Whether all wanted pods are ready, with the newest template."""
     upstream_problems: tuple[str, ...] = ()
     store_problems: tuple[str, ...] = ()
-    """Each responding gateway pod's error in reaching the store, or an empty string.
-    `upstream_problems` holds the errors in reaching the model."""
+    """One entry for each gateway pod that responded: why it cannot reach the Context Store nodes,
+    or an empty string if it can."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,16 +222,18 @@ class ReconcileOutcome:
     error: str = ""
     """The messages of all errors that interrupted a part of the reconcile."""
     error_s: float = 0.0
-    """Time since the last reconcile without a problem."""
+    """For how many seconds every reconcile of the cluster has had errors, or 0 if this one had
+    none."""
     lacking_s: float = 0.0
-    """How long the cluster has had its current kind of health problem (see `shortfall.py`)."""
+    """For how many seconds the cluster has had its current health problem, such as unready pods. It
+    is 0 for a healthy cluster."""
     credentials: str = ""
     """Why some nodes do not use the newest credentials yet, as a sentence."""
     volumes: VolumeReport = VolumeReport()
     cause: Cause | None = None
     default_image: str = ""
-    """The image to use if the spec sets neither `image` nor `version`. Empty until the cluster
-    first needs it."""
+    """The nodes' container image if the spec sets neither `image` nor `version`. Empty if the spec
+    has always set one of them."""
     backups: BackupSummary | None = None
     gateway: GatewayState = GatewayState()
     restore: Object | None = None
@@ -229,17 +243,17 @@ class ReconcileOutcome:
     """How many replicas must still move to balance the cluster, or None if this reconcile did not
     try to balance it."""
     blocked: tuple[str, ...] = ()
-    """Moves that are not possible now, with reasons."""
+    """Messages that explain why some replicas cannot be moved to other nodes now."""
     drain_overdue: bool = False
     """Whether a drain takes longer than `scaleDown.drainTimeout`."""
     stalls: tuple[Diagnosis, ...] = ()
 
     def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":
-        """Return the outcome with an added problem that the user must solve. `sentence` names the
-        cause and says what to do.
+        """Return a copy of the reconcile's results with an added problem that only the user can
+        solve. `sentence` names the cause and says what to do.
 
-        `Stalled` becomes True and `Ready` False, with a warning event, for as long as reconciles
-        report the problem. Deployment tools treat that as a failure, so do not use it for transient
-        problems. Steps are still taken.
+        The problem sets the cluster's `Stalled` condition, clears `Ready` and causes a warning
+        event, but does not stop the operator's work. Deployment tools treat `Stalled` as a failure,
+        so do not use this for temporary problems.
         """
         return replace(self, stalls=(*self.stalls, Diagnosis(reason, sentence)))

@@ -1,6 +1,7 @@
-"""Compares the volume claims of a cluster with `spec.storage`: what to change, and what to report.
+"""Compares a cluster's volume claims with `spec.storage`, to decide which to resize or recreate,
+and to report the progress.
 
-A claim's request is only a wish. A volume has grown when the claim reports the new capacity.
+A resize counts as finished only when the claim's status shows the new capacity.
 """
 
 from collections.abc import Iterable, Sequence
@@ -85,20 +86,22 @@ def has_outdated_template(stateful_set: Object, wanted: Storage) -> bool:
 
 
 def is_discardable(claim: Claim, cluster: Cluster) -> bool:
-    """Return whether a claim without data should be recreated, because its size or storage class is
-    outdated. A claim that is older than the cluster counts too, since the default class may have
-    changed."""
+    """Return whether a volume claim should be deleted and recreated: it never got a volume, and its
+    size or storage class may be outdated."""
     wanted = cluster.spec.storage
     return claim.is_blank and (
         claim.made_for != (wanted.storage_class_name or "")
         or parse_bytes(claim.request) != parse_bytes(wanted.size)
+        # The claim is older than the cluster, and the default class may have changed since.
         or age_s(claim.created_at, cluster.metadata.creation_timestamp) > 0
     )
 
 
 def needs_request(claim: Claim, wanted: Storage) -> bool:
-    """Whether a claim should request the wanted size. After a failed resize that may be less than
-    before, but Kubernetes accepts only a size above the capacity."""
+    """Return whether a volume claim must be patched to the size in the spec: its volume is smaller,
+    and it does not request that size yet."""
+    # After a failed resize the request may also go down, but Kubernetes accepts only a size above
+    # the capacity.
     return _is_small(claim, wanted) and parse_bytes(claim.request) != parse_bytes(wanted.size)
 
 

@@ -1,7 +1,8 @@
-"""Decides when to finalize an upgrade, which raises the cluster's feature level.
+"""Decides when to finalize an upgrade, which turns on the new version's features and rules out a
+rollback.
 
-Until then the cluster can be rolled back, and the new version's features are off. The
-`UpgradeFinalized` condition records since when all pods have run the new version.
+The operator finalizes once all pods have run the new version for `updateStrategy.finalizeAfter`, if
+that is set. The `UpgradeFinalized` condition records when this wait began.
 """
 
 from datetime import datetime, timedelta
@@ -18,8 +19,9 @@ KIND = "UpgradeFinalized"
 def condition(
     cluster: Cluster, desired: Desired, observed: Observed, now: str
 ) -> tuple[bool | None, str, str]:
-    """Return the status, reason and message of the `UpgradeFinalized` condition. `now` is RFC
-    3339."""
+    """Return the status, reason and message of the `UpgradeFinalized` condition. It is False while
+    all nodes run a new version whose features are still off to allow a rollback. `now` is the
+    current time in RFC 3339."""
     view, before = observed.view, find_condition(cluster, KIND)
     if view is not None and any(node.revision > view.feature_level for node in view.nodes):
         if _is_rolling(desired, observed):
@@ -34,8 +36,9 @@ def condition(
 
 
 def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) -> int | None:
-    """Return the feature level to set if it is time to finalize an upgrade, or else None. An
-    upgrade is never finalized during a rollback or while a node is down."""
+    """Return the version number of the features to turn on, once the waiting period after an
+    upgrade is over. Returns None before that, and while pods are being updated or a node is
+    down."""
     deadline = _deadline(cluster, now)
     if deadline is None or datetime.fromisoformat(now) < deadline or desired.paused:
         return None
@@ -45,8 +48,9 @@ def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) 
 
 
 def event(before: Object, status: Object) -> tuple[str, str, str] | None:
-    """Return an event (type, reason, message) if an upgrade has just been finalized or become ready
-    for that, or else None."""
+    """Compare a cluster's old and new status, and return a Kubernetes event (type, reason, message)
+    if an upgrade has just reached all nodes or has just been made permanent. Otherwise return
+    None."""
     level = status.get("featureLevel", 0)
     if level > before.get("featureLevel", level):
         sentence = f"The cluster has feature level {level}. Older versions cannot run it any more."
@@ -66,7 +70,8 @@ def _is_rolling(desired: Desired, observed: Observed) -> bool:
 
 
 def _next_level(observed: Observed) -> int | None:
-    """The feature level that all nodes support, if it is above the present one."""
+    """Return the version number of the newest features that all nodes support, or None if the
+    cluster already uses them or no node responds."""
     if observed.view is None:
         return None
     level = min((node.revision for node in observed.view.nodes), default=0)

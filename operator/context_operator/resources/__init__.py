@@ -1,8 +1,6 @@
-"""Builders for the Kubernetes objects of a cluster, one for each.
+"""Functions that build a cluster's Kubernetes objects, such as its StatefulSet and Services, from
+its ContextCluster. They return JSON and do no I/O.
 
     cluster = spec.parse_cluster(custom_resource)
     services.peers(cluster)  # {"apiVersion": "v1", "kind": "Service", …}
-
-Pure: a builder gets the custom resource and the operator's decisions, and returns the object as
-JSON.
 """

@@ -1,4 +1,5 @@
-"""Limits access to the pods: the disruption budget and the network policies."""
+"""Builds a cluster's NetworkPolicies, which limit its pods' connections, and its
+PodDisruptionBudgets, which limit their evictions."""
 
 from msgspec.structs import replace
 
@@ -38,11 +39,11 @@ def _budget(metadata: Object, selector: dict[str, str], may_lose: int) -> Object
 
 
 def network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
-    """NetworkPolicy NAME: clients, backups and the operator reach the API, and only the nodes
-    reach the port between nodes.
+    """Build the nodes' NetworkPolicy. Clients, backup Jobs and the operator may reach the HTTP API,
+    but only other nodes may reach the Raft port.
 
-    The operator's label is accepted only in `operator_namespace`, because pods elsewhere may have
-    it too. With None the operator runs outside Kubernetes and is treated like any client.
+    `operator_namespace` is where the operator's pod runs. It is None for an operator outside
+    Kubernetes, which must then be allowed like any other client.
     """
     name, spec = cluster.metadata.name, cluster.spec.network_policy
     own = {"podSelector": {"matchLabels": names.selector(name)}}
@@ -123,6 +124,7 @@ def _client_rule(cluster: Cluster, others: list[Object], operator_namespace: str
     if clients := cluster.spec.network_policy.clients:
         rule["from"] = [*clients, *others]
         if operator_namespace is not None:
+            # The operator's label alone is no proof, because pods in any namespace may have it.
             home = {"kubernetes.io/metadata.name": operator_namespace}
             # One peer with both selectors: two peers would admit all pods of the namespace.
             operator = {

@@ -1,11 +1,11 @@
-"""The alerts for Prometheus, the same with and without Kubernetes.
+"""Builds the Prometheus alert rules for clusters, whether or not they run on Kubernetes.
 
-Nodes name their conditions (`NodeCondition`), so most alerts only select one. Each fires in its
-condition and not in others: where shards have lost their quorum, the nodes that are unreachable
-need no alerts of their own. Errors and latency are symptoms, and may accompany a condition.
+Nodes export their health problems (`NodeCondition`) as a metric, and most alerts just watch for one
+of them. The rules avoid several alerts for one cause: a lost quorum, for example, silences the
+alerts about unreachable nodes. Alerts on errors and latency may fire in addition.
 
-A cluster is a pair of the labels `namespace` and `job`. Every alert keeps both. No rule depends on
-the name of a job.
+The labels `namespace` and `job` identify a cluster, so every alert keeps both. The scrape job may
+have any name.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,8 +20,8 @@ Rule = dict[str, object]
 
 CLUSTER = "namespace, job"
 API = 'route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"'
-"""A label matcher for the apps' requests. Probes, scrapes and admin calls would dilute the error
-rate."""
+"""A PromQL label matcher that selects the routes which apps call. The alert on the error rate uses
+it, so that health probes, scrapes and admin calls do not dilute that rate."""
 
 WINDOW = "[5m]"
 """The time range of `rate()` queries. It has enough samples at scrape intervals of up to a
@@ -32,7 +32,8 @@ ERROR_SHARE_MAX = 0.05
 LATENCY_S_MAX = 1
 STORAGE_SHARE_MAX = 0.9
 BACKUP_AGE_MAX = "contextstore:backup_age_max_seconds"
-"""A recorded series: the age at which a cluster's last backup is overdue."""
+"""The name of the Prometheus recording rule that says how old a cluster's last backup may get, in
+seconds, before an alert fires."""
 
 BACKUP_AGE_S_DEFAULT = 26 * 3600
 """The age at which the last backup is overdue if no schedule is known: a day, plus two hours for
@@ -55,8 +56,9 @@ STATUS_ALERTS = {
         "erasures-are-not-saved",
     ),
 }
-"""The delay, severity, summary and runbook section of alerts for problems that only the operator
-can see. Such a rule exists only while the cluster's status reports the problem."""
+"""The alerts for backup and restore problems, as (delay, severity, summary, runbook section). The
+nodes have no metrics for these problems, so the operator adds an alert's rule while the cluster's
+status shows the problem."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,7 @@ class Target:
     labels: Mapping[str, str] = field(default_factory=dict)
     """Extra labels that the user wants on the cluster's alerts."""
     problems: tuple[str, ...] = ()
-    """The problems that the cluster's status currently reports, as keys of `STATUS_ALERTS`."""
+    """The names of the backup and restore alerts that should fire now, such as `RestoreFailed`."""
     has_gateway: bool = False
 
     @property
@@ -104,8 +106,9 @@ class Alert:
 
 
 class GatewayFaults(NamedTuple):
-    """PromQL queries that each return a result while gateways have one kind of fault. The alerts
-    and the dashboard share them."""
+    """PromQL queries that detect a gateway's failures: in calling the model, in answering requests,
+    and in recording chats. Each returns a result only during the failure. The alerts and the
+    dashboard share them."""
 
     model: str
     requests: str
@@ -224,8 +227,8 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
 
 
 def gateway_faults(matchers: str) -> GatewayFaults:
-    """Build the queries that detect faults of the gateways with these label matchers, which may be
-    empty."""
+    """Build the PromQL queries that detect failing gateways. `matchers` selects the gateways by
+    their labels, or all of them if it is empty."""
 
     def rate(metric: str, only: str = "") -> str:
         selected = ",".join(filter(None, (matchers, only)))
@@ -478,10 +481,12 @@ def _of_archive_and_backups(target: Target | None) -> Iterator[Alert]:
 
 
 def _expected(role: str, metric: str, alert: str) -> str:
-    """Build a query for the scrape jobs that should export `metric`.
+    """Build a PromQL query for the scrape jobs that should be exporting `metric`, so that `alert`
+    can fire when the metric is missing.
 
-    A job counts if it exported the metric within the last day, if its targets have the label
-    `contextstore` with this `role`, or if `alert` is active for it and it still has targets.
+    A job is included if it exported the metric within the last day, or has the label
+    `contextstore=<role>`. A job for which the alert is already active stays included as long as it
+    has targets.
     """
     # The operator's rules have alerts of the same names, with the job of the nodes.
     fires = f'ALERTS{{alertname="ContextStore{alert}",context_cluster=""}}'

@@ -54,7 +54,8 @@ RESOURCES: Object = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 def cron_jobs(
     cluster: Cluster, image: str, *, is_tls: bool, is_serving: bool, assigns_user: bool
 ) -> list[tuple[bool, Object]]:
-    """Build the cluster's CronJobs, each paired with whether it should exist. `is_tls` says whether
+    """Build the CronJobs that schedule backups, list them, and save the list of erased data. Each
+    is paired with True if it should exist, or False if it should be deleted. `is_tls` says whether
     the nodes currently serve TLS."""
     wished, source = cluster.spec.backup, restore_source(cluster)
     own = None if wished is None else wished.destination
@@ -100,9 +101,10 @@ def problems(cluster: Cluster, fields: Object) -> list[str]:
 
 
 def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bool) -> Object:
-    """Build the spec of the CronJob that schedules backups. Its Jobs never run: the operator
-    replaces each with a ContextBackup, which joins the same queue as the user's. Admission rules
-    still check the pod template."""
+    """Build the spec of the CronJob that acts as the timer for scheduled backups. Its Jobs are
+    suspended and never run. The operator replaces each with a ContextBackup resource, so scheduled
+    and manual backups share one queue."""
+    # The pod never runs, but its template must still pass the namespace's admission rules.
     resources = _resources(cluster)
     container = {"name": CONTAINER, "image": image, "args": ["--version"], "resources": resources}
     template = _template(cluster, container, {}, {}, assigns_user=assigns_user)
@@ -122,15 +124,15 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
 def _erasures(
     cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
 ) -> Object:
-    """Build the spec of the CronJob that records at the backup destination which data was erased.
-
-    Its Jobs also look for backups of other clusters. That reads all manifests, so after a clean
-    result it is skipped until the next backup.
-    """
+    """Build the spec of the CronJob that stores a list of erased data next to the backups, so that
+    a restore does not bring that data back. Its Jobs also check whether another cluster writes
+    backups to the same place."""
     meta, where = cluster.metadata, location(wished.destination)
     status = cluster.status.get("backup") or {}
     is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")
     is_current = status.get("checkedAt", "") >= status.get("lastSuccessAt", "")
+    # Looking for other clusters reads all manifests, so after a clean result it is skipped until
+    # the next backup.
     words = [ERASURES] if is_alone and is_current else [ERASURES, "--others"]
     host = f"{meta.name}.{meta.namespace}.svc"
     container = _container(cluster, wished.destination, host, "", words, is_tls=is_tls)
@@ -177,9 +179,9 @@ def backup(
     is_tls: bool,
     assigns_user: bool,
 ) -> Object:
-    """Build the spec of a Job that stores the backup `name`, then prunes old backups. It prunes
-    only those of `cluster_id` and its predecessors, because clusters may share a destination.
-    `is_tls` says whether the nodes currently serve TLS."""
+    """Build the spec of a Job that stores the backup `name`, then deletes the cluster's expired
+    backups. Backups of unrelated clusters in the same destination are left alone. `is_tls` says
+    whether the nodes currently serve TLS."""
     meta = cluster.metadata
     container = _container(
         cluster,

@@ -1,10 +1,11 @@
-"""A ContextKey: its types, its rotation, its line of the nodes' key file, and its Secret.
+"""The ContextKey resource, with which an app requests an API key, and the functions that generate
+and rotate that key and build the app's Secret.
 
-A generated key's secret is derived from the operator's key and the key's id. So the nodes can get a
-key before any Secret has it, and no app starts with a key that does not work yet.
+A generated key is derived from its id and the operator's own key. So the nodes can get it before it
+is stored in any Secret, and no app starts with a key that does not work yet.
 
-A restore of the namespace loses the status, so the Secret has a `Record` of it. Anyone who may
-create Secrets could forge one. So a record counts only if the resource has its `secret_hash`.
+Restoring a namespace from a backup loses the resource's status, so the Secret holds a copy
+(`Record`). To prevent forgery, the copy is trusted only if the resource is annotated with its hash.
 """
 
 import hashlib
@@ -47,7 +48,8 @@ class KeySecretRef(msgspec.Struct, frozen=True):
 
 
 class KeySpec(msgspec.Struct, frozen=True, rename="camel"):
-    """`spec` of a ContextKey."""
+    """The `spec` of a ContextKey resource: the permissions and limits of the API key that an app
+    requests, and the Secret to put it in."""
 
     cluster_ref: NameRef
     scopes: tuple[Scope, ...] = (Scope.READ, Scope.WRITE)
@@ -66,7 +68,8 @@ class PreviousKey(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
 
 
 class KeyStatus(msgspec.Struct, frozen=True, rename="camel"):
-    """`status` of a ContextKey. It is the record of which keys are valid."""
+    """The `status` of a ContextKey resource. It records the id of the app's current API key, and
+    the replaced keys that are still valid."""
 
     uid: str = ""
     """The uid of the ContextKey that this status was written for."""
@@ -96,7 +99,8 @@ class Record(msgspec.Struct, frozen=True):
     cluster: str
     rotation: int
     previous: dict[KeyId, tuple[Hash, UnixSeconds]]
-    """The replaced keys, each with the start of its grace period."""
+    """The app's earlier API keys that stay valid for a while after a rotation. Maps each key's id
+    to its hash and the time when it was replaced."""
 
 
 class ContextKey(msgspec.Struct, frozen=True):
@@ -117,8 +121,9 @@ class ContextKey(msgspec.Struct, frozen=True):
         return f"{identity.CONTEXT_KEY_ID}-{identity.short_hash(self.metadata.uid)}-"
 
     def valid_until(self, previous: PreviousKey, now: str) -> datetime:
-        """Return when a replaced key expires. A grace period that has not begun yet is counted from
-        `now`."""
+        """Return when an API key that was rotated out stops working: `spec.gracePeriod` after the
+        app's Secret got the new key. If the Secret does not have the new key yet, the period is
+        counted from `now`."""
         grace = timedelta(seconds=parse_duration_s(self.spec.grace_period))
         return datetime.fromisoformat(previous.replaced_at or now) + grace
 
@@ -150,9 +155,10 @@ def id_and_hash(plain: str) -> tuple[str, str]:
 
 
 def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
-    """Return the plaintext API key with this id, or an empty string if only the user has it. `held`
-    is the key now in the Secret. It is kept if it matches `known_hash`, even after the operator's
-    key has changed."""
+    """Return the plaintext of the API key `key_id`. This is `held`, the key in the app's Secret, if
+    that matches the id and `known_hash`. Otherwise a generated key is derived again from
+    `operator_key`, and a user-supplied key gives an empty string."""
+    # Preferring the stored key keeps it valid even after the operator's key has changed.
     if key_id and id_and_hash(held) == (key_id, known_hash):
         return held
     if not identity.is_generated(key_id):
@@ -184,13 +190,15 @@ def read_record(key: ContextKey, found: Object) -> Record | None:
 
 
 def secret_hash(kept: Record, held: str) -> str:
-    """Hash a Secret's status record and API key, so that the Secret can be recognized after a
-    restore."""
+    """Hash the API key (`held`) and its rotation history (`kept`) in an app's Secret. The
+    ContextKey stores this hash, to recognize its own Secret after the namespace is restored from a
+    backup."""
     return hashlib.sha256(msgspec.json.encode((kept, held))).hexdigest()
 
 
 def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
-    """Rebuild a ContextKey's status from the record `kept` and the API key `held` in its Secret."""
+    """Rebuild a ContextKey's status after a restore of the namespace has lost it. The app's Secret
+    supplies the current API key (`held`) and its rotation history (`kept`)."""
     previous = [
         PreviousKey(key_id, f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%dT%H:%M:%SZ}")
         for key_id, (_, at_s) in kept.previous.items()
@@ -200,8 +208,8 @@ def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
 
 
 def line(key: ContextKey, key_id: str, key_hash: str) -> str:
-    """Build a line of the nodes' key file with a ContextKey's permissions and limits. Raises
-    `ValueError` if they are invalid."""
+    """Build the JSON line that makes the nodes accept an API key, with the permissions and limits
+    in the ContextKey's spec. Raises `ValueError` if those are invalid."""
     storage = key.spec.limits.storage
     stored = StoredKey(
         key_id,

@@ -20,8 +20,8 @@ CHOSEN = 'job="$job",namespace="$namespace"'
 
 GATEWAYS = 'context_cluster="$context_cluster",namespace="$namespace"'
 OPERATOR = 'cluster_namespace="$namespace",context_cluster="$context_cluster"'
-"""The label matchers with which the queries in `dashboard.json` select the operator's metrics about
-a cluster. `GATEWAYS` selects its gateways."""
+"""The PromQL label matchers in `dashboard.json` that select the operator's metrics about a cluster.
+They are replaced with fixed values in each cluster's own dashboard."""
 
 HAS_GATEWAY = (
     f"group(present_over_time(contextstore_gateway_store_up{{{GATEWAYS}}}[1d])"

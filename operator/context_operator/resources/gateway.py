@@ -75,11 +75,9 @@ def service(cluster: Cluster) -> Object:
 
 
 def _is_scaled_by_others(found: Object | None) -> bool:
-    """Whether an autoscaler or `kubectl scale` has taken the number of pods from the operator
-    (https://kubernetes.io/docs/reference/using-api/server-side-apply/#transferring-ownership).
-
-    After scaling to 0 the field has no owner, and scaling up gives it none (Kubernetes 1.35).
-    """
+    """Return whether something else, such as an autoscaler or `kubectl scale`, now controls the
+    `replicas` of the gateway's Deployment. See
+    https://kubernetes.io/docs/reference/using-api/server-side-apply/#transferring-ownership"""
     if found is None:
         return False
     owners = {
@@ -87,6 +85,8 @@ def _is_scaled_by_others(found: Object | None) -> bool:
         for one in found["metadata"].get("managedFields") or []
         if "f:replicas" in one["fieldsV1"].get("f:spec", {})
     }
+    # No owner counts too: after scaling to 0 the field has none, and scaling up gives it none
+    # (Kubernetes 1.35).
     return owners != {names.MANAGER}
 
 

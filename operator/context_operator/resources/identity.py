@@ -1,7 +1,7 @@
-"""The identity of a cluster: its id, secrets and keys.
+"""Builds the ConfigMaps and Secrets that hold a cluster's id, its shared secret and its API keys.
 
-The id and the secrets are generated once by the caller, and never again. They are kept as long as
-the volumes may be: a later cluster of the same name uses them.
+The id and the secrets are generated only once. They are kept as long as the data volumes, so that a
+cluster which is deleted and created again under the same name can use its old data.
 """
 
 import hashlib
@@ -46,8 +46,9 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
 
 
 def default_image(cluster: Cluster, known: Object) -> str:
-    """Return the default image recorded in the identity ConfigMap, or an empty string if none was
-    needed yet. Falls back to the copy in the status, in case the ConfigMap was lost."""
+    """Return the container image that was recorded for a cluster whose spec names none, or an empty
+    string. It is read from the ConfigMap `known`, or from the cluster's status if the ConfigMap has
+    lost it."""
     data = known.get("data") or {}
     return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
 
@@ -93,8 +94,8 @@ def _backup_key(operator_key: str) -> str:
 def api_key(
     cluster: Cluster, key_id: str, client_secret: str, previous: Sequence[str] = ()
 ) -> Object:
-    """Build the Secret with the generated API key for clients, which can read and write. `previous`
-    holds the key file lines of older keys that stay valid."""
+    """Build the Secret with the read-and-write API key that the operator generates for clients.
+    `previous` holds the hashed entries of older keys that should stay valid."""
     kept = {names.KEYS_FILE: "".join(line + "\n" for line in previous)} if previous else {}
     return {
         "apiVersion": "v1",
@@ -137,8 +138,8 @@ def is_owned(cluster: Cluster) -> bool:
 
 
 def keys(cluster: Cluster, lines: list[str], issued: Sequence[str] = ()) -> Object:
-    """Build the Secret with the nodes' key file, which contains only hashes of API keys. `issued`
-    holds the lines that belong to ContextKeys."""
+    """Build the Secret that tells the nodes which API keys to accept. Each of the `lines` describes
+    one key, by its hash. `issued` holds those of the lines that come from ContextKey resources."""
     ids = {names.CONTEXT_KEYS: " ".join(parse_line(line).id for line in issued)}
     return {
         "apiVersion": "v1",
@@ -153,8 +154,8 @@ class BadKeys(Exception):
 
 
 def key_line(name: str, plain: str) -> str:
-    """Convert a plain key, `cs_ID_SECRET` or `cs_ID_SECRET=read+admin`, to a line of the nodes'
-    file. Raises `BadKeys`."""
+    """Convert a plaintext API key, `cs_ID_SECRET` or `cs_ID_SECRET=read+admin`, to the JSON line
+    with its hash and permissions that the nodes read. Raises `BadKeys` if the key is malformed."""
     secret, _, listed = plain.strip().partition("=")
     match = KEY.fullmatch(secret)
     if match is None:
@@ -177,8 +178,9 @@ def key_line(name: str, plain: str) -> str:
 
 
 def parse_line(line: str) -> StoredKey:
-    """Parse a line of the key file as strictly as the nodes do, because an invalid line keeps a
-    node from starting. Raises `msgspec.DecodeError`."""
+    """Parse one JSON line of the file that lists the accepted API keys. This is as strict as the
+    nodes are, because an invalid line would keep them from starting. Raises
+    `msgspec.DecodeError`."""
     key = _key_lines.decode(line)
     if not HASH.fullmatch(key.hash):
         raise msgspec.ValidationError("the hash is not `sha256:` and 64 hex digits")
@@ -186,7 +188,8 @@ def parse_line(line: str) -> StoredKey:
 
 
 def client_lines(file: str) -> list[str]:
-    """The lines of the nodes' key file for keys that the operator created for clients."""
+    """Return the lines of the nodes' API key file that hold the default client keys, which the
+    operator generated for the Secret `<cluster>-api-key`."""
     return [
         line
         for line in file.splitlines()
@@ -196,10 +199,11 @@ def client_lines(file: str) -> list[str]:
 
 
 def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
-    """Append the API keys of the backup Jobs and the operator to a key file.
+    """Add the API keys of the operator and the backup Jobs to the list of keys that the nodes
+    accept.
 
-    The operator's key is added a second time as a probe, under an id that is a hash of `lines`. A
-    node that accepts the probe has loaded exactly this file.
+    Also adds a test key whose id contains a hash of `lines`. By calling a node with that key, the
+    operator learns whether the node has loaded this version of the list.
     """
     probe = f"{OPERATOR_KEY_ID}-{short_hash(*lines)}"
     return [
@@ -223,8 +227,9 @@ def is_generated(key_id: str) -> bool:
 
 
 def probe_key(operator_key: str, file: str) -> str:
-    """Return the API key that a node accepts only once it has loaded this key file, or an empty
-    string if the file has no such key."""
+    """Return an API key for testing whether a node has loaded this version of the list of accepted
+    keys (`file`). No other version contains that key. Returns an empty string if the list has no
+    test key."""
     ids = [_key_lines.decode(line).id for line in file.splitlines()]
     found = next((one for one in ids[::-1] if one.startswith(f"{OPERATOR_KEY_ID}-")), "")
     return _renamed(operator_key, found) if found else ""
@@ -240,8 +245,9 @@ def short_hash(*texts: str) -> str:
 
 
 def key_lines(entries: dict[str, str]) -> list[str]:
-    """Convert a Secret of API keys to lines of the nodes' key file. The entry `keys.jsonl` already
-    holds such lines, and every other entry is a plaintext key. Raises `BadKeys`."""
+    """Convert the entries of a Secret of API keys to the JSON lines, one hashed key each, that the
+    nodes read. The entry `keys.jsonl` already holds such lines, and every other entry is a
+    plaintext key. Raises `BadKeys` for an invalid or duplicate key."""
     lines = []
     for name, text in sorted(entries.items()):
         if name != names.KEYS_FILE:

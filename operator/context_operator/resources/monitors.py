@@ -125,5 +125,6 @@ def _metadata(cluster: Cluster) -> Object:
 
 
 def _interval(cluster: Cluster) -> str:
-    """The scrape interval in seconds, because Prometheus has no unit `min`."""
+    """Return the cluster's scrape interval in seconds, such as `60s`. The spec also allows units
+    such as `min`, which Prometheus would reject."""
     return f"{parse_duration_s(cluster.spec.monitoring.interval)}s"

@@ -16,37 +16,42 @@ KEYS_FILE = "keys.jsonl"
 SECRET_DIR = "/etc/contextstore/cluster"
 SECRET_FILE = "secret"
 GATEWAY_SECRET = "gateway-secret"
-"""The name of the Secret entry from which all of a cluster's gateways derive the ids that they
-generate."""
+"""The name of the Secret entry with the key from which gateways derive the ids of the chats that
+they store. All of a cluster's gateway pods share it, so they agree on each chat's id."""
 ARCHIVE_DIR = "/etc/contextstore/archive"
 ARCHIVE_FILE = "uri"
 TLS_DIR = "/etc/contextstore/tls"
 PEER_TLS_DIR = "/etc/contextstore/peer-tls"
 COMPACTOR_KEYS_DIR = "/etc/contextstore/compactor-keys"
 FOR_POLICIES = f"{GROUP}/for-policies"
-"""Label of a Secret that policies may use. Without it, anyone who may create a policy could send
-any Secret of the namespace to any address."""
+"""The label that a Secret must have before a ContextPolicy may use it as an API key. If no label
+were required, anyone who may create a policy could have any Secret of the namespace sent to their
+own webhook."""
 FOR_KEYS = f"{GROUP}/for-keys"
-"""Label of a Secret that ContextKeys may use. Without it, anyone who may create a ContextKey could
-have any API key of the namespace copied to an app."""
+"""The label that a Secret must have before a ContextKey may take an API key from it. If no label
+were required, anyone who may create a ContextKey could get a copy of any API key in the
+namespace."""
 KEY_RECORD = f"{GROUP}/key-record"
-"""Annotation of a ContextKey's Secret: a JSON copy of part of the status, which survives a
-restore."""
+"""The annotation on an app's Secret that holds the rotation history of its API key, as JSON. The
+ContextKey's status is rebuilt from it after the namespace is restored from a backup."""
 SECRET_HASH = f"{GROUP}/secret-hash"
 """Annotation of a ContextKey: a hash of its Secret, which proves after a restore that the two
 belong together."""
 CONTEXT_KEYS = f"{GROUP}/context-keys"
-"""Annotation of the nodes' key file: the ids that belong to ContextKeys, separated by spaces."""
+"""The annotation on the Secret of accepted API keys that lists which key ids come from ContextKey
+resources, separated by spaces."""
 SEEN_AS = f"{GROUP}/seen-as"
-"""Annotation of a cluster: its name and uid, as NAME/UID. A different uid shows that the resource
-was restored from a backup."""
+"""The annotation in which the operator records a ContextCluster's name and uid, as NAME/UID. A copy
+restored from a backup keeps the annotation but gets a new uid, which is how the operator recognizes
+it."""
 SINCE = f"{GROUP}/since"
 """Annotation of the nodes' certificate: the time of its last change."""
 RESTART_HASH = f"{GROUP}/restart-hash"
 """Annotation of a pod: the hash of the settings that it was started with. Pods are restarted only
 if the hash of the current settings differs."""
 SCHEME = f"{GROUP}/scheme"
-"""Annotation of a pod: `http` or `https`. Pods differ while TLS for clients is switched."""
+"""The annotation that says whether a pod serves `http` or `https`. A cluster has pods of both kinds
+while TLS is being turned on or off."""
 FILES = f"{GROUP}/files"
 """Annotation of a pod: a hash of its mounted credentials. A change makes kubelet update the files
 at once, not after a minute."""
@@ -54,13 +59,16 @@ WOKEN = f"{GROUP}/woken"
 """Annotation of a StatefulSet: a timestamp that the operator updates to make Kubernetes retry
 creating a pod or claim."""
 HIBERNATED = f"{GROUP}/hibernated-replicas"
-"""Annotation of a hibernating StatefulSet: how many pods it had before. Counting volumes would not
-do, because scaled-down pods may have left theirs behind."""
+"""The annotation that records how many pods a StatefulSet had before `spec.hibernate` scaled it to
+zero, so that the same number start again. The number of volumes may be higher, after a
+scale-down."""
 STORAGE_CLASS = f"{GROUP}/storage-class"
-"""Annotation of a claim that the StatefulSet created: `storage.storageClassName` at that time.
-Kubernetes fills in the default class, so the claim's own field does not show it."""
+"""The annotation that records which `storage.storageClassName` the user had set when a volume claim
+was created. The claim's own field cannot show that none was set, because Kubernetes fills in the
+default."""
 STAYING = f"{GROUP}/staying"
-"""Annotation of a pod that was scheduled during a scale-down: the number of pods that stay."""
+"""The annotation on a pod created during a scale-down, with the number of pods that the cluster is
+shrinking to. It keeps the operator from trying twice to move that pod to another machine."""
 REPLACE = f"{GROUP}/replace"
 """Annotation of a cluster: the ordinal of a pod whose volume should be replaced."""
 RESTARTED_AT = f"{GROUP}/restartedAt"
@@ -68,13 +76,16 @@ RESTARTED_AT = f"{GROUP}/restartedAt"
 KUBECTL_RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 """Annotation that `kubectl rollout restart` gives the pods' template."""
 ROLLED_AT = f"{GROUP}/rolledAt"
-"""Annotation of a StatefulSet: the last value of `KUBECTL_RESTARTED_AT`."""
+"""The annotation in which a StatefulSet remembers the time of the last `kubectl rollout
+restart`."""
 ROTATE_SECRET = f"{GROUP}/rotateSecret"
-"""Annotation of a cluster: a new value changes the secret with which its nodes authenticate each
-other. On the Secret: the last value that was handled."""
+"""The annotation that a user sets to a new value on a ContextCluster, to replace the secret with
+which its nodes authenticate each other. The operator copies the value to the Secret, to mark the
+request as handled."""
 EARLIER_REQUESTS = f"{GROUP}/earlier-requests"
-"""Annotation with the hashes of the restart or secret rotation requests that were already handled,
-separated by spaces. It keeps a reverted value from counting as a new request."""
+"""The annotation that lists hashes of the earlier values of `restartedAt` or `rotateSecret`,
+separated by spaces. If a GitOps tool puts an old value back, the list prevents another restart or
+rotation."""
 RESTART_RECORDS = (RESTARTED_AT, ROLLED_AT, EARLIER_REQUESTS)
 """The annotations with which a StatefulSet records requests for restarts."""
 SCHEDULED = f"{GROUP}/scheduled"
@@ -82,16 +93,19 @@ SCHEDULED = f"{GROUP}/scheduled"
 SCHEDULED_FOR = f"{GROUP}/scheduled-for"
 """Annotation of a scheduled ContextBackup: the uid of its cluster."""
 ERASURES_TO = f"{GROUP}/erasures-to"
-"""Annotation of a Job that records which data was erased: the backup destination that it writes
-to."""
+"""The annotation that says to which backup location a Job writes the list of erased data. That list
+keeps a restore from bringing the data back."""
 RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
-"""Annotations of a restore Job: the uid of the cluster's identity ConfigMap, and a hash of the
-settings and Secrets that the Job was created with."""
+"""The annotations with which the operator detects an outdated restore Job. The first identifies the
+target cluster, by the uid of the ConfigMap with its id. The second is a hash of the Job's settings
+and Secrets."""
 RESTORED = f"{GROUP}/restored"
-"""A label that no pod has. The clients' Service selects it until the restore is complete."""
+"""A label that keeps clients away while a backup is being restored. It is added to the selector of
+their Service, and since no pod has it, the Service has no endpoints."""
 INHERITED = f"{GROUP}/inherited"
-"""Annotation of any object: the keys that it has from `spec.inheritedMetadata`, such as
-`labels:team`, so that they can be removed again."""
+"""The annotation that lists which labels and annotations an object got from the cluster's
+`spec.inheritedMetadata`, such as `labels:team`. The operator needs the list to remove them when
+they leave the spec."""
 NOT_PRUNED = {
     "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
     "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
@@ -100,14 +114,15 @@ NOT_PRUNED = {
 the label `app.kubernetes.io/instance`, it assumes that such an object was removed from Git."""
 BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
-"""The key, in the identity ConfigMap and in the status, of the image to use if the spec sets
-none."""
+"""The key under which a cluster's ConfigMap and status record the container image to use if the
+spec names none."""
 RESTORE, RESTORE_PENDING = "restore", "pending"
-"""The key in the identity ConfigMap that tracks a restore, and its initial value. The result later
-replaces that value, as JSON."""
+"""The ConfigMap key that records whether a new cluster has been restored from its backup, and the
+key's value until then. Afterwards the value is the restore's result as JSON."""
 SERVED_UID = "servedUid"
-"""The key in the identity ConfigMap for the uid of the last ContextCluster whose nodes served the
-data."""
+"""The ConfigMap key that records the uid of the ContextCluster whose nodes were last seen running.
+If the current uid differs, the resource was recreated, and empty volumes may be refilled from a
+backup."""
 
 
 def peers(cluster: str) -> str:
@@ -203,8 +218,8 @@ def backup_schedule(cluster: str) -> str:
 
 
 def erasures_schedule(cluster: str) -> str:
-    """Return the name of the CronJob that records at the backup destination which data was
-    erased."""
+    """Return the name of the CronJob that stores a list of erased data next to the backups, so that
+    a restore does not bring that data back."""
     return f"{cluster}-erasures"
 
 
@@ -228,7 +243,7 @@ def job_policy(cluster: str) -> str:
 
 
 def gateway(cluster: str) -> str:
-    """Return the name of the gateway's Deployment, which its other objects share."""
+    """Return the name of the gateway's Deployment, Service and other Kubernetes objects."""
     return f"{cluster}-gateway"
 
 
@@ -242,7 +257,8 @@ def pod(cluster: str, ordinal: int) -> str:
 
 
 def probe(cluster: str) -> str:
-    """Return the name of the pod that tests whether a machine is free."""
+    """Return the name of the temporary pod that tests whether Kubernetes has a spare machine for a
+    node."""
     return f"{cluster}-probe"
 
 

@@ -30,8 +30,9 @@ def template(
     mountable = {volume["name"] for volume in volumes}
 
     def fitting(containers: list[Object]) -> list[Object]:
-        """Leave out the user's containers that mount a volume which only nodes have, such as
-        `data`, unless this pod is a node."""
+        """Return the user's extra containers that can run in this pod. A node's pod gets them all.
+        Gateway and backup pods skip containers that mount a volume which they lack, such as
+        `data`."""
         return [
             one
             for one in containers

@@ -1,5 +1,5 @@
-"""Builds the pod that tests for a free machine. It has a node's scheduling requirements but no
-volume, and exits at once."""
+"""Builds a temporary pod that tests whether Kubernetes has a spare machine for a node. The pod has
+a node's scheduling requirements but no volume, and exits at once."""
 
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
@@ -13,8 +13,9 @@ LABELS = {
 
 
 def probe_pod(cluster: Cluster, template: Object) -> Object:
-    """Build the probe pod from the nodes' pod template. It can be scheduled only on a machine
-    without one of the cluster's nodes, and none of the cluster's selectors match it."""
+    """Build a pod that tests whether Kubernetes has a spare machine for a node. It has the
+    requirements of the nodes' pod `template`, and avoids machines that already run one of the
+    cluster's nodes. Its labels differ from theirs, so it gets no traffic."""
     name, pod = cluster.metadata.name, template["spec"]
     node = pod["containers"][0]
     container = {field: node[field] for field in CONTAINER_FIELDS if field in node}

@@ -8,8 +8,9 @@ from itertools import pairwise, takewhile
 from cronsim import CronSim, CronSimError
 
 GRACE_S_MIN, GRACE_S_MAX = 10 * 60, 2 * 3600
-"""Bounds on the time that a backup may take before it is overdue. Within them, it gets the longest
-interval of its schedule."""
+"""The least and the most time that a scheduled backup gets to finish before it is reported as
+overdue. The time allowed is the longest gap between two scheduled backups, clamped to this
+range."""
 
 _NAMED = {
     "@hourly": "0 * * * *",
@@ -22,8 +23,8 @@ _NAMED = {
 }
 _UNITS_S = {"h": 3600, "m": 60, "s": 1}
 _START = datetime.fromisoformat("2024-01-01")
-"""The date from which schedules are evaluated. It is fixed, so that the same spec always gives the
-same alert rules."""
+"""The date from which a backup's cron schedule is simulated to find its longest gap. It is fixed,
+so that the same schedule always gives the same alert rules."""
 
 _DAY, _YEARS = timedelta(days=1), timedelta(days=5 * 365)
 

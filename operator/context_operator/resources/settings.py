@@ -11,10 +11,10 @@ changes no pod's settings."""
 
 
 def environment(cluster: Cluster) -> list[Object]:
-    """The variables of the nodes' container.
+    """Return the nodes' settings as environment variables for their container.
 
-    They are part of the pods, not of a ConfigMap: a container that restarts must not get settings
-    before the rolling update reaches its pod.
+    The values go directly into the pod's spec. With a ConfigMap, a crashed container would pick up
+    new settings before the rolling update reached its pod.
     """
     return [
         {"name": PREFIX + name.upper(), "value": value}
@@ -54,8 +54,9 @@ def archive(cluster: Cluster) -> dict[str, str]:
 
 
 def settings(cluster: Cluster) -> dict[str, str]:
-    """All settings by their name in docs/reference/settings.md. The operator's values override the
-    user's."""
+    """Return the settings for a cluster's nodes, named as in docs/reference/settings.md. Values
+    that the operator derives, such as ports and paths, override those in the user's
+    `spec.config`."""
     meta, spec = cluster.metadata, cluster.spec
     join = ",".join(
         f"{names.host(meta.name, meta.namespace, ordinal)}:{names.PEER_PORT}"

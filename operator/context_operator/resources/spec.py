@@ -20,7 +20,8 @@ Object = dict[str, Any]
 
 
 class _SpecPart(msgspec.Struct, frozen=True, rename="camel", kw_only=True):
-    """Maps Python's field names to those of Kubernetes."""
+    """The base class for the parts of a custom resource. It maps Python's snake_case field names to
+    Kubernetes' camelCase."""
 
 
 class Shards(_SpecPart, frozen=True, rename="camel", kw_only=True):
@@ -79,8 +80,8 @@ class ObjectStorage(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_d
 class FilesSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     object_storage: ObjectStorage | None = None
     abandon_url: str | None = None
-    """The URL of a bucket that the user agrees to stop using. Only the CRD's validation rules read
-    this field."""
+    """To change or remove the bucket for attached files, the user confirms giving up the old bucket
+    by putting its URL here. Only the CRD's validation rules read this field."""
 
 
 class Retention(_SpecPart, frozen=True, rename="camel", kw_only=True):
@@ -132,12 +133,13 @@ class ArchiveSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     postgres: PostgresSpec | None = None
     tail_keep: int | None = None
     abandon_schema: str | None = None
-    """The archive schema that the user agrees to stop using. Only the CRD's validation rules read
-    this field."""
+    """When old messages exist only in Postgres, the user must put the current schema's name here to
+    confirm removing the archive or changing its schema. Only the CRD's validation rules read this
+    field."""
 
 
 class SecretEntry(_SpecPart, frozen=True, rename="camel"):
-    """An entry of a Secret."""
+    """A reference to one value in a Kubernetes Secret, by the Secret's name and the value's key."""
 
     name: str
     key: str = "key"
@@ -248,9 +250,9 @@ class PodTemplate(_SpecPart, frozen=True, rename="camel", kw_only=True):
     annotations: dict[str, str] = {}
     service_account_name: str | None = None
     termination_grace_period_seconds: int = 30
-    """How long a pod may take to stop. A node needs about 8 s, of which 5 s are for load balancers,
-    and loses nothing if it is killed. Kubernetes waits for half of this time before it deletes a
-    namespace."""
+    """How long a pod may take to stop before it is killed. A node needs about 8 s, and loses no
+    data if it is killed. A higher value slows down the deletion of the namespace, where Kubernetes
+    waits for half of this time."""
     env: list[Object] = []
     containers: list[Object] = []
     init_containers: list[Object] = []
@@ -312,8 +314,8 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
     @property
     def factor(self) -> int:
-        """The replication factor that the spec asks for. The default is 3, or 1 with fewer than
-        three nodes. `scaling.keep_factor` may keep a higher one."""
+        """The number of copies of each shard that the spec asks for. The default is 3, or 1 with
+        fewer than three nodes."""
         if self.shards.replication_factor is not None:
             return self.shards.replication_factor
         most = min(FACTOR_DEFAULT_MAX, self.replicas)
@@ -333,7 +335,7 @@ class Meta(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class Cluster(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """A ContextCluster."""
+    """A parsed ContextCluster resource, which describes the cluster that the user wants."""
 
     metadata: Meta
     spec: ClusterSpec
@@ -345,7 +347,8 @@ class ContextBackupSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class Backup(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """A ContextBackup."""
+    """A parsed ContextBackup resource, which requests one backup of a cluster and reports its
+    result."""
 
     metadata: Meta
     spec: ContextBackupSpec
@@ -353,7 +356,7 @@ class Backup(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class SummarizeSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """The model that writes the summaries of a policy."""
+    """The settings of the model that a ContextPolicy calls to summarize older messages."""
 
     endpoint: str
     model: str
@@ -362,19 +365,22 @@ class SummarizeSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     prompt: str | None = None
 
     def config(self) -> Object:
-        """Return the fields that the summary model adds to the policy's `config`."""
+        """Return the summary model's settings in the form that the nodes expect in a policy's
+        `config`."""
         fields = {"endpoint": self.endpoint, "model": self.model, "api": self.api}
         return fields if self.prompt is None else {**fields, "prompt": self.prompt}
 
 
 class WebhookSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """The webhook that a policy calls to compact messages."""
+    """The user's HTTP endpoint that a ContextPolicy calls to shorten a window that has grown too
+    long."""
 
     url: str
     secret_ref: SecretEntry | None = None
 
     def config(self) -> Object:
-        """Return the fields that the webhook adds to the policy's `config`."""
+        """Return the webhook's settings in the form that the nodes expect in a policy's
+        `config`."""
         return {"url": self.url}
 
 
@@ -426,7 +432,8 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class ContextPolicy(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """A ContextPolicy."""
+    """A parsed ContextPolicy resource, which sets the rules for fitting chats to the model's token
+    limit."""
 
     metadata: Meta
     spec: ContextPolicySpec
@@ -434,13 +441,13 @@ class ContextPolicy(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 def parse_cluster(value: Object) -> Cluster:
-    """Parse a ContextCluster. Raises `msgspec.ValidationError`, but not for what our CRD
-    accepts."""
+    """Parse a ContextCluster from its JSON. Raises `msgspec.ValidationError` if it is malformed,
+    which cannot happen once it has passed the CRD's validation."""
     return msgspec.convert(value, Cluster)
 
 
 def parse_policy(value: Object) -> ContextPolicy:
-    """Parse a ContextPolicy. Raises `msgspec.ValidationError`, like `parse_cluster`."""
+    """Parse a ContextPolicy from its JSON. Raises `msgspec.ValidationError` if it is malformed."""
     return msgspec.convert(value, ContextPolicy)
 
 

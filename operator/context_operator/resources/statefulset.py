@@ -17,8 +17,9 @@ RETENTION = "persistentVolumeClaimRetentionPolicy"
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """Decisions that are not in the custom resource: the present number of pods, their image, and
-    whether Kubernetes assigns their user and group, as OpenShift does."""
+    """The values for the nodes' StatefulSet that the operator works out itself: the current number
+    of pods, their image, and whether the platform assigns their user and group, as OpenShift
+    does."""
 
     replicas: int
     image: str
@@ -67,8 +68,8 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
 
 
 def awake_replicas(found: Object) -> int:
-    """Return a StatefulSet's number of pods or, if it is hibernating, the number that it had
-    before."""
+    """Return a StatefulSet's number of pods. If `spec.hibernate` has scaled it to zero, return the
+    number that it had before."""
     recorded = (found["metadata"].get("annotations") or {}).get(names.HIBERNATED, "")
     return found["spec"].get("replicas", 1) or (int(recorded) if recorded.isdecimal() else 0)
 
@@ -300,8 +301,8 @@ def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
 
 
 def placement(cluster: Cluster, selector: Object) -> Object:
-    """Return the user's affinity and spread rules. By default, the pods that match `selector` are
-    kept apart."""
+    """Return the affinity and topology spread rules for the nodes' pods. Where the user has set
+    none, the defaults spread the pods that match `selector` over machines and zones."""
     return {
         "topologySpreadConstraints": cluster.spec.topology_spread_constraints or spread(selector),
         "affinity": cluster.spec.affinity or apart(selector),

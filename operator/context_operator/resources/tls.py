@@ -32,7 +32,8 @@ def pod_hosts(cluster: Cluster) -> str:
 
 
 def hosts(cluster: Cluster) -> list[str]:
-    """All host names of a certificate for clients that the operator issues."""
+    """Return the host names to put in the certificate that nodes present to clients: those of the
+    Services and pods, localhost, and the user's `spec.tls.hosts`."""
     meta = cluster.metadata
     also = [f"{name}.cluster.local" for name in hosts_needed(cluster)]
     return [

@@ -1,8 +1,8 @@
-"""Annotations that ask for an action once for each value, such as `restartedAt`.
+"""Handles annotations such as `restartedAt`, which a user sets to a new value to trigger an action
+once.
 
-After `kubectl annotate`, a GitOps tool removes the annotation or restores the value from Git.
-Neither is a new request. So the object that the action changes records the last value, and the
-hashes of the values before it.
+A GitOps tool may later remove the annotation or put back an older value, which must not trigger the
+action again. So the handled values are recorded on the affected StatefulSet or Secret.
 """
 
 from collections.abc import Mapping
@@ -14,10 +14,11 @@ EARLIER_VALUES_MAX = 100
 
 
 def record_request(recorded: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
-    """Return the annotations that record a new request, or {} if the request is not new.
+    """Check whether the user has requested an action by giving the cluster's annotation `name`,
+    such as `restartedAt`, a new `value`. Returns the annotations that mark the value as handled, or
+    {} if it is None or was handled before.
 
-    `value` is the cluster's annotation `name`, if it has one. `recorded` are the present
-    annotations of the object that records the requests.
+    `recorded` holds the annotations that earlier calls returned.
     """
     handled = recorded.get(names.EARLIER_REQUESTS, "").split()
     if name in recorded:

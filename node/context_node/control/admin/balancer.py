@@ -1,8 +1,8 @@
-"""Balances a cluster in rounds: each reads the cluster's state, plans, and takes the steps.
+"""Moves the shards' replicas and leaders until they are spread evenly over the nodes.
 
-Runs in the node that leads the system group, and in `contextstore cluster rebalance`. It stores
-nothing between rounds, so it may stop at any moment and another balancer may continue. After a
-rejected step, the next round plans again from the current state.
+Each round reads the cluster's state, plans the next changes, and makes them. Nothing is stored
+between rounds, so the balancer may stop at any moment and another may continue. It runs in one
+elected node, and in `contextstore cluster rebalance`.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ from context_node.control.placement.planner import MOVES_MAX, largest_odd, plan
 logger = logging.getLogger("contextstore.balancer")
 
 BUSY_EVERY_S = 0.1
-"""The pause after a balancing round that took steps. It is short, because each step may enable
-others."""
+"""How long the balancer pauses after it has changed replicas or leaders. The pause is short,
+because each change may make the next one possible."""
 
 POLL_EVERY_S = 0.5
 """The pause between balancing rounds while replica moves are under way or blocked."""
@@ -42,7 +42,7 @@ asks every node about all its replicas."""
 
 
 class ShardAdmin(Protocol):
-    """The admin calls that the balancer needs."""
+    """The calls of the admin API that are needed to move replicas and leaders between nodes."""
 
     async def get_cluster(self) -> ClusterView: ...
     async def add_learner(self, shard: int, node: int) -> None: ...
@@ -53,8 +53,8 @@ class ShardAdmin(Protocol):
 
 
 class ResidentAdmin(ShardAdmin, Protocol):
-    """The admin interface for a balancer that runs inside a node. The balancer acts only while
-    `leads` is true."""
+    """The admin calls for a balancer that runs inside a node. Only one node of a cluster should
+    move replicas, and `leads` says whether it is this one."""
 
     @property
     def leads(self) -> bool: ...
@@ -64,8 +64,12 @@ class ResidentAdmin(ShardAdmin, Protocol):
 async def run(
     admin: ResidentAdmin, moves_max: int = MOVES_MAX, repair_after_s: float = 0.0
 ) -> None:
-    """Balance the cluster whenever this node leads the system group, until cancelled. The replicas
-    of a node that is unreachable for `repair_after_s` are replaced, unless that is 0."""
+    """Keep replicas and leaders spread evenly over the nodes, until cancelled. Acts only while this
+    node leads the Raft group that stores the cluster's member list.
+
+    If a node is unreachable for `repair_after_s`, its replicas are rebuilt on other nodes. A value
+    of 0 turns that off.
+    """
     logged: tuple[str, ...] = ()
     pause_s = POLL_EVERY_S
     while True:
@@ -97,12 +101,13 @@ async def turn(
     only_needed: bool = False,
     repair_after_s: float = 0.0,
 ) -> PlacementPlan | None:
-    """Run one balancing round: read the cluster's state, plan, and take the steps. Returns the
-    plan, or None if the state cannot be read. Failed steps are only logged.
+    """Run one round of balancing: read the cluster's state, plan moves of replicas and leaders, and
+    request them. Returns the plan, or None if the state cannot be read. Failed requests are only
+    logged.
 
-    `report` is called with a description of each step. With `only_needed`, no replica moves just
-    for balance. The replicas of a node that is unreachable for `repair_after_s` are replaced,
-    unless that is 0.
+    `report` is called with a description of each change. With `only_needed`, no replica moves just
+    to even out the load. The replicas of a node that is unreachable for `repair_after_s` are
+    rebuilt on other nodes; 0 turns that off.
     """
     try:
         view = await admin.get_cluster()
@@ -138,9 +143,8 @@ async def turn(
 
 
 def shards_in_need(view: ClusterView) -> set[int]:
-    """The shards whose replicas must move regardless of balance: replicas are missing, broken,
-    surplus or on a draining node, or a change is under way. Always includes the system group, as
-    every node has a replica of it."""
+    """Return the shards whose replicas must change even if balancing is off: a replica is missing,
+    broken, surplus or on a draining node, or a move has already begun."""
     usable = {node.number for node in view.nodes if not node.draining}
     alive = sum(node.is_alive for node in view.nodes if node.number in usable)
     wanted = min(view.replication_factor, largest_odd(alive))
@@ -148,6 +152,7 @@ def shards_in_need(view: ClusterView) -> set[int]:
     def is_needing(shard: ShardView) -> bool:
         voters = sum(one.is_voter for one in shard.replicas)
         is_whole = wanted <= voters <= view.replication_factor and voters == len(shard.replicas)
+        # The system shard always counts, because every node needs a replica of it.
         return (
             shard.is_system
             or shard.is_joint
@@ -172,7 +177,7 @@ async def take(admin: ShardAdmin, step: Step) -> None:
 
 
 def describe_step(step: Step, view: ClusterView) -> str:
-    """A short description of a step for users."""
+    """Describe a planned change of a shard for users, such as `shard 3: copy to n2`."""
     nodes = {
         one.replica_id: view.node_name(one.node) for shard in view.shards for one in shard.replicas
     }

@@ -1,10 +1,10 @@
-"""The admin API over HTTP: the routes under `/v1/cluster` and `/v1/policies`.
+"""An HTTP client for the nodes' admin API, under `/v1/cluster` and `/v1/policies`.
 
     async with AdminClient("http://127.0.0.1:4000", key) as admin:
         view = await admin.get_cluster()
 
-An error raises `AdminError` with the node's message. Responses have a maximum size: users choose
-the image of a pod, so any program may respond.
+A failed call raises `AdminError` with the node's message. Oversized responses are rejected to
+protect the operator, because users can run any image in the pods that it calls.
 """
 
 import ssl
@@ -27,12 +27,12 @@ T = TypeVar("T")
 TIMEOUT_S = 60.0
 
 RESPONSE_BYTES_MAX = 4 << 20
-"""Maximum size of a response, decompressed. The view of the largest cluster that the resource
-allows (1,024 shards, 9 replicas each, 99 nodes) has 1.2 MB."""
+"""The largest response that the admin client accepts, after decompression. For comparison, the
+status of the largest allowed cluster (1,024 shards, 9 replicas each, 99 nodes) takes 1.2 MB."""
 
 SELF_BYTES_MAX = 64 << 10
-"""Maximum size of a node's response about itself. The operator requests it from all nodes at
-once."""
+"""The largest accepted response to `GET /v1/cluster/self`. The limit is low because the operator
+asks all nodes at once, and holds their responses in memory."""
 
 ADVICE = "This is not a Context Store node: check the URL, or on Kubernetes the image of the pods."
 
@@ -77,13 +77,13 @@ class _PoliciesResponse(msgspec.Struct, frozen=True):
 
 
 class AdminClient:
-    """The admin API of one node; every node offers all of it. Create it in a running event loop and
-    call `close` at the end. Every call raises `AdminError` if it fails, and is not retried.
+    """A client that manages a cluster through the admin API of any one node. Create it in a running
+    event loop and call `close` at the end. A failed call raises `AdminError`, and is not retried.
 
-    `url` is that of a node, with or without `/v1`. `key` needs the scope `admin`; None for an open
-    node. `timeout_s` limits each request. `tls` replaces the system's trusted certificates. Every
-    step contains `epoch`. Nodes refuse a step whose epoch is older than the newest that they have
-    seen; 0 means none.
+    `url` is the node's, with or without `/v1`. `key` is an API key with the scope `admin`, or None
+    if the node needs none. `timeout_s` limits each request. `tls` replaces the system's trusted
+    certificates. `epoch` is a fencing token, or 0 for none: nodes reject changes to the cluster
+    once they have seen a higher token, which locks out an operator that was replaced.
     """
 
     def __init__(
@@ -131,8 +131,8 @@ class AdminClient:
         await self._request("POST", "/cluster", {"cluster_id": cluster_id})
 
     async def cancel_restore(self) -> list[tuple[str, bool]]:
-        """Cancel the restore of a backup. Returns, for each shard, the backup of its latest restore
-        and whether that restore is still running."""
+        """Cancel the restore of a backup. Returns a pair for each shard: the backup that was last
+        being restored into it, and whether that restore is still running."""
         found = self._parse(_RestoreResponse, await self._request("DELETE", "/cluster/restore"))
         return [(one.backup, one.is_running) for one in found.shards]
 
@@ -141,9 +141,12 @@ class AdminClient:
         return self._parse(_PoliciesResponse, await self._request("GET", "/cluster/policies")).nodes
 
     async def put_policy(self, name: str, body: dict[str, Any]) -> Any:
-        """Create or replace a named policy. The nodes do not check the API key that it refers to,
-        because pods see a changed Secret only after a while, and new contexts need their policy at
-        once."""
+        """Create or replace a named policy.
+
+        A policy may refer to the API key of a summary model or webhook. The policy is accepted even
+        if the nodes lack that key so far, because Kubernetes takes a while to deliver a Secret to
+        pods.
+        """
         return await self._request("PUT", f"/policies/{quote(name, safe='')}?check_key=false", body)
 
     async def list_policies(self) -> Any:
@@ -194,7 +197,8 @@ class AdminClient:
         self._epoch = {"epoch": epoch}
 
     async def raise_level(self, level: int) -> None:
-        """Raise the cluster's feature level, which finalizes an upgrade."""
+        """Finalize an upgrade by enabling the features up to `level` on all nodes. Afterwards the
+        cluster cannot be rolled back to a version without them."""
         await self._step("PATCH", "/cluster", {"feature_level": level})
 
     async def compare(self, shard: int) -> ShardComparison:
@@ -204,8 +208,9 @@ class AdminClient:
         )
 
     async def reset_clock(self, shard: int, now_ms: int) -> int:
-        """Reset a shard's clock to `now_ms`. Returns the `contexts` count from the response of
-        `POST /v1/cluster/shards/{shard}/clock`."""
+        """Repair a shard's timestamps that a wrong clock has set in the future. `now_ms` is the
+        caller's time, which must agree with the node's. Returns the number of repaired contexts;
+        repeat the call until that is 0."""
         found = await self._request("POST", f"/cluster/shards/{shard}/clock", {"now_ms": now_ms})
         return self._parse(dict[str, int], found).get("contexts", 0)
 

@@ -1,5 +1,5 @@
-"""The health of a cluster as values: conditions of nodes, the view of all nodes and shards, and
-the headline of the status. Without I/O, and shared with the operator.
+"""Data types that describe the health of a cluster's nodes and shards, and functions that summarize
+it for people. They do no I/O, and the operator uses them too.
 
     view = msgspec.json.decode(body, type=ClusterView)  # the body of GET /v1/cluster
     NodeCondition.UNREACHABLE in view.nodes[1].conditions

@@ -1,12 +1,11 @@
-"""The responses of the admin API that describe a cluster: `GET /v1/cluster` and the routes below
-it.
+"""The response types of `GET /v1/cluster` and the routes below it, which describe a cluster.
 
-Nodes and administrators may have different versions. So a new field needs a default, and readers
+A node and its client may have different versions. So a new field needs a default, and readers
 ignore unknown fields. The docstrings are the descriptions in the OpenAPI document.
 
-A view also decides when the replicas of unreachable nodes are copied to other nodes. A lost node is
-planned as if it were draining. Nothing is stored, so a node that returns gets replicas again like a
-new one.
+The functions at the end find nodes that have been unreachable for so long that their replicas
+should be rebuilt elsewhere. That decision is not stored, so a node that returns gets replicas
+again.
 """
 
 import hashlib
@@ -54,9 +53,9 @@ class ShardView(msgspec.Struct, frozen=True):
 
 
 class ArchiveView(msgspec.Struct, frozen=True):
-    """The lag of the archive, of one node or of all nodes together: pending messages, their bytes
-    and the age of the oldest in seconds, for the shards that the node leads. `is_late`: more than
-    `archive_lag_warn_bytes` are pending."""
+    """The messages that still have to be copied to the Postgres archive: their number, their bytes,
+    and the age of the oldest in seconds. Covers the whole cluster, or the shards that one node
+    leads. `is_late` is true if the bytes exceed the setting `archive_lag_warn_bytes`."""
 
     is_late: bool
     lag_messages: int
@@ -77,15 +76,22 @@ class BackupView(msgspec.Struct, frozen=True):
 
 
 class NodeView(msgspec.Struct, frozen=True):
-    """One node. `is_alive`: it responded to this request. `revision`: the newest revision of
-    commands that it understands. `has_slow_disk`: it hands over its leaderships and gets no new
-    ones. `archive` is null if the node has none or does not report it. `secrets`: the names of the
-    cluster secrets that it accepts, the newest first; two while the secret is being changed.
-    `conditions`: what is wrong with it, by name (docs/operating/troubleshooting.md). `reason`: why
-    it is not ready or cannot be reached. `certificate_expires_at`: when the first of its
-    certificates expires. `machine`: its setting of that name. `unreachable_s`: for how long no node
-    has reached it, without the time in which the system group had no leader. `services`: the
-    outside services that it has, of `files`, `archive`, `embeddings` and `summaries`."""
+    """The state of one node.
+
+    - `is_alive`: whether the node responded to this request.
+    - `revision`: the newest version of the Raft log's commands that the node understands.
+    - `has_slow_disk`: whether the disk is so slow that the node avoids leading shards.
+    - `archive`: the backlog for Postgres, or null if the node reports none.
+    - `secrets`: fingerprints of the cluster secrets that the node accepts, the newest first.
+      There are two while the secret is being changed.
+    - `conditions`: the names of the node's problems (docs/operating/troubleshooting.md).
+    - `reason`: why the node is not ready or cannot be reached.
+    - `certificate_expires_at`: the earliest expiry of the node's certificates.
+    - `machine`: the machine that the node runs on, according to its settings.
+    - `unreachable_s`: for how long no other node has reached this one. Time in which the Raft
+      group with the member list had no leader does not count.
+    - `services`: the health of `files`, `archive`, `embeddings` and `summaries`, if configured.
+    """
 
     number: int
     name: str
@@ -114,12 +120,17 @@ class NodeView(msgspec.Struct, frozen=True):
 
 
 class ClusterView(msgspec.Struct, frozen=True):
-    """The whole cluster. `node` is the number of the node that responded. `feature_level` is the
-    newest revision of commands that the cluster uses. `archive` covers all nodes together.
-    `headline` says whether the cluster serves, and what is wrong. `runbook`: the sections of the
-    page `/runbook` that help, the worst condition first. `last_backup` is null if there was
-    none. `is_restoring`: the restore of a backup has begun and is not complete, so requests for
-    contexts get 503. `services` has the worst state that a node reports of each outside service."""
+    """The state of the whole cluster.
+
+    - `node`: the number of the node that responded.
+    - `feature_level`: the newest version of the Raft log's commands that the cluster uses.
+    - `archive`: the backlog for Postgres, of all nodes together.
+    - `headline`: one line that says whether the cluster serves requests, and what is wrong.
+    - `runbook`: the sections of the page `/runbook` on the current problems, the worst first.
+    - `last_backup`: the newest complete backup, or null.
+    - `is_restoring`: whether a backup is only partly restored, so requests for contexts get 503.
+    - `services`: the worst health that any node reports for each external service.
+    """
 
     cluster_id: str
     node: int
@@ -164,9 +175,9 @@ class SelfView(msgspec.Struct, frozen=True):
 
 
 class NodePolicies(msgspec.Struct, frozen=True):
-    """The named policies that the replicas of a node have. `policies` maps each name to the lowest
-    generation among the node's shards; 0 if a shard lacks the policy. `is_alive`: the node
-    responded."""
+    """Which named policies a node has loaded. `policies` maps each name to the policy's generation
+    (its version number) in the node's least up-to-date shard, or to 0 if a shard lacks the policy.
+    `is_alive` says whether the node responded."""
 
     node: int
     name: str
@@ -197,8 +208,9 @@ class ShardComparison(msgspec.Struct, frozen=True):
 
 
 def cluster_info(view: ClusterView) -> ClusterInfo:
-    """Convert a view of the cluster to the placement planner's input. A node with a slow or full
-    disk, or a skewed clock, counts as cordoned."""
+    """Convert the cluster's reported state to the input for planning where replicas go. A node with
+    a slow or full disk, or a wrong clock, is marked as cordoned, so it gets no new replicas or
+    leaders."""
     unfit = {NodeCondition.DISK_FULL, NodeCondition.CLOCK_SKEW}
     return ClusterInfo(
         nodes=tuple(
@@ -265,8 +277,9 @@ def repaired_nodes(view: ClusterView, after_s: float) -> set[int]:
 
 
 def with_repairs(view: ClusterView, after_s: float) -> ClusterView:
-    """Return the view with replaceable lost nodes marked as draining, so that the planner moves
-    their replicas elsewhere."""
+    """Return a copy of the cluster's state in which nodes that have been unreachable for `after_s`
+    are marked as draining, so that their replicas get rebuilt elsewhere. Marks none if the live
+    nodes cannot take those replicas."""
     lost = repaired_nodes(view, after_s)
     nodes = [replace(node, draining=True) if node.number in lost else node for node in view.nodes]
     return replace(view, nodes=nodes)

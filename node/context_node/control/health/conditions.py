@@ -1,8 +1,7 @@
-"""The conditions of a node, by name.
+"""The names of the health problems (conditions) that a node can have, such as `disk_full`.
 
-The same names are in `contextstore cluster status --json`, in the log events `condition_began` and
-`condition_ended`, and in the label `condition` of the metric `contextstore_node_condition`, on
-which the alerts depend.
+The names appear in `contextstore cluster status --json`, in the log events `condition_began` and
+`condition_ended`, and in the metric `contextstore_node_condition`, on which the alerts depend.
 """
 
 from enum import StrEnum
@@ -10,10 +9,11 @@ from typing import NamedTuple
 
 
 class NodeCondition(StrEnum):
-    """What is wrong with a node, the worst first."""
+    """The health problems that a node can have, listed from most to least severe."""
 
     DATA_LOST = "data_lost"
-    """A node of this name has joined with an empty data directory. The old member is gone."""
+    """The node has lost its data: a node with the same name but an empty data directory has joined
+    in its place."""
     RESTARTING = "restarting"
     """The node has crashed several times within minutes."""
     FAILED = "failed"
@@ -74,7 +74,7 @@ MISSING = frozenset(
         NodeCondition.DISK_FULL,
     )
 )
-"""Conditions that explain why shards are under-replicated."""
+"""The health problems of a node that can leave shards with too few working replicas."""
 
 RUNBOOK = {
     NodeCondition.DATA_LOST: "a-node-has-lost-its-data",
@@ -97,7 +97,8 @@ RUNBOOK = {
     NodeCondition.CERTIFICATE_EXPIRING: "a-certificate-expires-soon",
     NodeCondition.MACHINE_MAJORITY: "one-machine-holds-a-majority",
 }
-"""The section of the runbook for each condition. Every node serves the page at `/runbook`."""
+"""Maps each health problem of a node to its section in the troubleshooting guide, which every node
+serves at `/runbook`."""
 
 QUORUM_LOST, RESTORING, UNDER_REPLICATED = (
     "shards-have-lost-their-quorum",

@@ -1,5 +1,5 @@
-"""The first sentence about a cluster: whether it serves, and why not. `contextstore cluster status`
-and the console begin with it."""
+"""Summarizes a cluster's health in one line, such as "Serving. n2 is unreachable; all shards have 2
+of 3 replicas." The console and `contextstore cluster status` show that line at the top."""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime

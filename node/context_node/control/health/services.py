@@ -1,7 +1,7 @@
-"""The health of the outside services that a node calls.
+"""Tracks the health of the external services that a node calls, such as Postgres.
 
-The part that calls a service keeps its `ServiceHealth`. The node's status and metrics, and so the
-operator's conditions and the alerts, are the same for all services.
+The code that calls a service records its successes and failures in a `ServiceHealth`. The node's
+status, metrics and alerts are all derived from those objects.
 """
 
 from collections import Counter
@@ -20,7 +20,7 @@ class OutsideService(StrEnum):
     ARCHIVE = "archive"
     EMBEDDINGS = "embeddings"
     SUMMARIES = "summaries"
-    """The models and webhooks of all policies."""
+    """The models and webhooks that policies call to summarize or shorten long chats."""
 
 
 SERVICE_RUNBOOK = {
@@ -29,13 +29,14 @@ SERVICE_RUNBOOK = {
     OutsideService.EMBEDDINGS: "embeddings-fail",
     OutsideService.SUMMARIES: "summaries-or-webhooks-fail",
 }
-"""The section of the runbook for each service."""
+"""Maps each external service to the section of the troubleshooting guide on its failures."""
 
 
 class ServiceView(msgspec.Struct, frozen=True):
-    """An outside service, as one node or all nodes together see it. `cause` is one word, such as
-    `login` or `unreachable`; it is `connecting` before the first call has ended, and empty while
-    the service is healthy. `reason` is a sentence without secrets."""
+    """The health of an external service, such as Postgres, as seen by one node or the whole
+    cluster. `cause` names a failure in one word, such as `login` or `unreachable`. It is
+    `connecting` until the first call has ended, and empty while the service is healthy. `reason`
+    explains the failure, and contains no secrets."""
 
     is_healthy: bool
     cause: str = ""
@@ -52,7 +53,7 @@ CONNECTING = ServiceView(False, "connecting", "It has not been connected yet.")
 
 
 class ServiceHealth:
-    """The state of one service on one node."""
+    """Records whether this node's calls to an external service, such as Postgres, are working."""
 
     def __init__(self, view: ServiceView = CONNECTING) -> None:
         self.view = view

@@ -1,6 +1,7 @@
-"""Machines as failure domains: the nodes of one machine fail together.
+"""Checks whether shards survive the loss of a machine, which takes down all nodes that run on it.
 
-Machines lie inside zones. A node that names no machine is taken to have one of its own.
+Each machine is in one availability zone. A node without the setting `machine` is assumed to run
+alone on its machine.
 """
 
 from collections import Counter
@@ -9,17 +10,20 @@ from collections.abc import Collection, Iterable, Sequence
 from context_node.control.placement.model import ClusterInfo, NodeInfo
 
 TOLERANT_VOTERS_MIN = 3
-"""Fewest voters with which a shard survives the loss of one."""
+"""The fewest voting replicas with which a shard keeps its quorum when one of them fails."""
 
 
 def machine_of(node: NodeInfo) -> str:
-    """Return a key for a node's machine. A node that names no machine gets a key of its own."""
+    """Return a string that is equal for nodes on the same machine. A node whose machine is unknown
+    gets a unique string."""
     return f"machine {node.machine}" if node.machine else f"node {node.number}"
 
 
 def zones_of(nodes: Collection[NodeInfo]) -> dict[int, str]:
-    """Map each node's number to its zone. All nodes of a machine get the same zone, although they
-    report different ones if the machine was relabelled between their starts."""
+    """Map each node's number to its availability zone. Nodes on the same machine always get the
+    same zone."""
+    # Nodes report different zones if their machine was relabelled between their starts. Sorting
+    # makes the choice deterministic.
     zones = {machine_of(node): node.zone for node in sorted(nodes, key=lambda node: node.zone)}
     return {node.number: zones[machine_of(node)] for node in nodes}
 

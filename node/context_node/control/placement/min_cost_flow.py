@@ -1,17 +1,20 @@
-"""Chooses nodes for many demands as evenly as possible and at the least cost, by a minimum-cost
-flow. Used for replicas and for leaders.
+"""Assigns the shards' replicas or leaders to nodes, as evenly as possible and with the fewest
+moves.
 
-- The result is optimal, in this order: each demand spreads evenly over the zones, then over the
-  machines, all demands spread evenly over the nodes, and the cost is the least. Evenness is the sum
-  of squares, so counts differ by at most one wherever that is possible.
-- So a machine has most nodes of a demand only if no other choice exists.
-- As the result is exact, each step towards it lowers the cost of the next result. So a caller that
-  plans again after each step finishes.
-- Deterministic: the same demands in the same order give the same result.
+Each shard is a `Demand`: how many nodes it needs, and the cost of moving to each candidate. The
+result is deterministic, and optimal for these goals in order of priority:
 
-Method: a flow from each demand through its zones and machines to the nodes. It starts with a greedy
-choice and cancels negative cycles of the residual graph until there are none (Klein 1967; Ahuja,
-Magnanti, Orlin, "Network Flows", 9.6; convex costs as in 14.3).
+1. Each shard is spread evenly over the zones, then over the machines.
+2. All shards together are spread evenly over the nodes.
+3. The total cost is the lowest.
+
+Evenness is measured as a sum of squares, so counts differ by at most one where possible. Each move
+towards the optimum lowers the remaining cost, so a caller that plans again after each move
+finishes.
+
+The method is a minimum-cost flow from each demand through zones and machines to the nodes. It
+starts with a greedy choice and cancels negative cycles of the residual graph until there are none
+(Klein 1967; Ahuja, Magnanti, Orlin, "Network Flows", 9.6; convex costs as in 14.3).
 """
 
 from collections import Counter
@@ -21,21 +24,25 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """A request for `size` distinct nodes, such as for one shard's replicas. The `fixed` nodes are
-    always included. The rest are chosen from `costs`, which must offer enough."""
+    """A shard's request for `size` distinct nodes to hold its replicas or its leader. The `fixed`
+    nodes are always included. The rest are chosen from the keys of `costs`, of which there must be
+    enough."""
 
     size: int
     costs: Mapping[int, int]
-    """The cost of choosing each candidate node. Nodes in `fixed` must not appear here."""
+    """Maps each candidate node to the number of changes needed to put the replica or leader there,
+    0 if it is there already. Nodes in `fixed` must not appear here."""
     fixed: tuple[int, ...] = ()
-    """The nodes that are always chosen. They count when spreading over zones and machines, but not
-    towards a node's load."""
+    """The nodes that must keep their replica of the shard, such as dead nodes that may return. They
+    count when the shard is spread over zones and machines, but not when the number of replicas per
+    node is evened out."""
 
 
 def spread(
     demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
 ) -> list[tuple[int, ...]]:
-    """Choose the nodes for each demand as evenly and cheaply as possible, and return them sorted.
+    """Choose nodes for the shards' replicas or leaders, as evenly as possible and with the fewest
+    moves. Each demand describes one shard, and gets a sorted tuple of node numbers in the result.
 
     `zones` maps every node to its zone. `machines` maps nodes to their machines, each of which lies
     in one zone. A node that is not in `machines` has a machine of its own.
@@ -52,11 +59,11 @@ def spread(
 
 
 class _Flow:
-    """The flow network that assigns nodes to demands.
+    """The graph of the minimum-cost flow problem that assigns shards to cluster nodes.
 
-    Vertex 0 is the sink, and the nodes follow. Each demand then has a block of vertices: its source
-    (the hub) at offset 0, and one for each failure domain. The domains are the zones, and the
-    machines with several nodes.
+    Vertex 0 is the sink, followed by one vertex per cluster node. Each shard (`Demand`) then has a
+    block of vertices: first its source, called the hub, then one per zone, and one per machine that
+    runs several nodes.
     """
 
     def __init__(
@@ -118,7 +125,8 @@ class _Flow:
         return chosen
 
     def residual(self) -> list[tuple[int, int, int]]:
-        """The arcs of the residual graph for one unit of flow: (from, to, change of the cost)."""
+        """Return the flow's residual graph: every arc along which one more unit can be sent, as
+        (from vertex, to vertex, change of the total cost)."""
         arcs: list[tuple[int, int, int]] = []
         for node, load in self._load.items():
             # A node costs its load squared, so one more unit adds 2 * load + 1.
@@ -146,9 +154,11 @@ class _Flow:
         return arcs
 
     def cancel(self, cycle: Sequence[int]) -> None:
-        """Push one unit of flow around a cycle. Only its arcs between demands and nodes change the
-        result."""
+        """Improve the assignment of shards to nodes by sending one unit of flow around a cycle of
+        negative cost."""
         for start, end in zip(cycle, (*cycle[1:], cycle[0]), strict=True):
+            # An arc from a demand to a node chooses that node, and the reverse arc gives it up. The
+            # flow on all other arcs follows from these choices.
             if 0 < end <= len(self._nodes) < start:
                 self._chosen_at(start).append(self._nodes[end - 1])
                 self._load[self._nodes[end - 1]] += 1

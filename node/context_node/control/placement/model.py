@@ -1,11 +1,12 @@
-"""The planner's input and output: the state of a cluster, and the steps that change it."""
+"""Data types for planning where replicas go: the current state of a cluster, and the possible
+changes, such as adding a replica or transferring leadership."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A node as the planner sees it."""
+    """The facts about a node that decide whether it may hold replicas and lead shards."""
 
     number: int
     zone: str = ""
@@ -41,7 +42,7 @@ class ShardInfo:
 
     shard: int
     leader: int | None
-    """The number of the node that leads."""
+    """The number of the node that leads the shard, or None if it has no leader."""
     replicas: tuple[ReplicaInfo, ...]
     is_joint: bool = False
     """Whether the shard is in joint consensus, in the middle of a membership change."""
@@ -49,7 +50,7 @@ class ShardInfo:
 
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
-    """The state of a cluster."""
+    """A cluster's nodes and shards, as the input for planning where replicas and leaders go."""
 
     nodes: tuple[NodeInfo, ...]
     """The cluster's nodes. A node that holds a replica but is not listed here counts as dead and
@@ -57,12 +58,13 @@ class ClusterInfo:
     shards: tuple[ShardInfo, ...]
     replication_factor: int
     system_shard: int
-    """The shard that every node has: voters on a few nodes, learners on all others."""
+    """The id of the special shard that stores the member list and the named policies. Every node
+    has a replica of it, but only a few of them vote."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddLearner:
-    """Add a learner on a node."""
+    """A planned change that adds a non-voting replica (a learner) of a shard on a node."""
 
     shard: int
     node: int
@@ -70,7 +72,8 @@ class AddLearner:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """Make learners voters and remove voters, in one joint change. One of the two may be empty."""
+    """A planned Raft membership change that promotes some of a shard's learners to voters, removes
+    some of its voters, or does both at once."""
 
     shard: int
     replica_ids: tuple[int, ...]
@@ -81,7 +84,8 @@ class Promote:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Remove a learner. Only `Promote` removes voters."""
+    """A planned change that removes a non-voting replica from a shard. Voters are removed with
+    `Promote`."""
 
     shard: int
     replica_id: int
@@ -100,12 +104,13 @@ Step = AddLearner | Promote | Remove | TransferLeader
 
 @dataclass(frozen=True, slots=True)
 class PlacementPlan:
-    """The result of the planner."""
+    """The next changes to make to a cluster's replicas and leaders, and the work that remains."""
 
     steps: tuple[Step, ...]
-    """Steps that may be taken now, all or some, in any order."""
+    """The changes to replicas and leaders that are safe now. The caller may make all or some of
+    them, in any order."""
     moves_left: int
     """How many replicas still have to be added or promoted, including those under way. Leadership
     transfers are not counted."""
     blocked: tuple[str, ...]
-    """The moves that are not possible, and why: sentences for users."""
+    """Messages for users that explain why some replicas cannot be added or moved now."""

@@ -1,22 +1,20 @@
-"""Plans where replicas and leaders go: turns the state of a cluster into the steps that may be
-taken now.
+"""Plans which nodes should hold and lead each shard, and the next safe steps to get there.
 
-A plan depends only on the state, not on earlier plans. The balancer, `contextstore cluster
-rebalance|drain` and the operator use the same planner.
+A step adds, promotes or removes replicas, or transfers leadership. A plan depends only on the
+cluster's current state. The nodes, the command line and the operator all use this planner.
 
 - A plan has at most one step for each shard. Each step is safe regardless of the others.
-- No step for a shard without a live leader and a live majority, in a joint change, or with a
-  learner that is catching up. Only a learner on a dead node is removed.
-- A change of voters leaves a live majority, and at least as many live voters as are wanted or as
-  there were. It never removes the leader.
-- If a shard survives the loss of any machine before a change of voters and in the best placement,
-  it does so after the change too.
-- A broken replica is removed first, if a live majority remains. Its shard then lacks a replica,
-  and gets a new one like any other.
+- A shard is left alone while it lacks a live leader or majority, is in joint consensus, or has a
+  learner that is catching up. In the last case, a learner on a dead node is still removed.
+- A change of voters never removes the leader, and leaves a live majority. It never reduces the
+  live voters below the wanted number.
+- A shard that can survive the loss of any machine, both now and in its target placement, can
+  also do so after each change of voters.
+- A broken replica is removed first, if a live majority remains, and is then replaced.
 - A node never has two replicas of a shard. A dead node keeps its voters unless it is draining.
-- Every step except a transfer lowers the cost of the best placement (`min_cost_flow.py`), which
-  does not depend on leaders. Between such steps, every transfer moves a leader to a better node
-  (`_leader_costs`) or evens out the leaders. So repeated planning finishes.
+- Repeated planning finishes. Each change of replicas gets closer to the target placement
+  (`min_cost_flow.py`), which does not depend on leaders. Each transfer in between moves a leader
+  to a better node (`_leader_costs`) or evens out the leaders.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -47,7 +45,8 @@ MOVES_MAX = 4
 """Default maximum number of shards whose replicas move at the same time."""
 
 SYSTEM_VOTERS_MAX = 5
-"""Maximum number of voters of the system shard."""
+"""The maximum number of voting replicas of the system shard, which stores the cluster's member list
+and named policies."""
 
 TRANSFERS_MAX = 4
 """Maximum number of leadership transfers in one plan. Each stops its shard's writes for one or two
@@ -89,7 +88,8 @@ def plan(cluster: ClusterInfo, moves_max: int) -> PlacementPlan:
 
 
 class _View:
-    """The state of a cluster and the best placement for it."""
+    """Works out which nodes should hold each shard's replicas, and the steps that lead there from
+    the cluster's current state."""
 
     def __init__(self, cluster: ClusterInfo) -> None:
         self._cluster = cluster
@@ -186,14 +186,15 @@ class _View:
         return Demand(min(size, max(largest_odd(reachable), min(staying, reachable))), costs, fixed)
 
     def _missing(self, shard: ShardInfo) -> list[int]:
-        """Nodes that should have a voter and have no replica yet."""
+        """Return the nodes that should hold a voting replica of the shard, but have no replica of
+        it yet."""
         return [
             node for node in self._targets[shard.shard] if node not in _node_numbers(shard.replicas)
         ]
 
     def _missing_learners(self, shard: ShardInfo) -> list[int]:
-        """Nodes that should have a learner and have none. Only the system shard has permanent
-        learners."""
+        """Return the nodes that still need a non-voting replica of the system shard, which copies
+        the member list to every node. Returns an empty list for any other shard."""
         if not self._is_system(shard):
             return []
         held = (*self._targets[shard.shard], *_node_numbers(_learners(shard)))
@@ -207,16 +208,17 @@ class _View:
         )
 
     def _leavers(self, shard: ShardInfo) -> list[ReplicaInfo]:
-        """Return the voters that should leave a shard. Dead voters come first, because removing
-        them costs nothing."""
+        """Return the shard's voting replicas that are on nodes where the shard should no longer be.
+        Those on dead nodes come first, because the shard loses no working replica with them."""
         leavers = (
             voter for voter in _voters(shard) if voter.node not in self._targets[shard.shard]
         )
         return sorted(leavers, key=lambda voter: (self._nodes[voter.node].alive, voter.node))
 
     def urgency(self, shard: ShardInfo) -> tuple[int, int, bool, int]:
-        """The sort key of a shard: first those that lack the most live voters, then those with the
-        most voters on draining nodes, then the system shard."""
+        """Return a sort key that puts the shards in the order in which their replicas should move.
+        Shards that lack the most live voters come first, then those with the most voters on
+        draining nodes."""
         short = max(0, self._wanted(shard) - len(self._live(_voters(shard))))
         draining = sum(self._nodes[voter.node].draining for voter in self._leavers(shard))
         return (-short, -draining, not self._is_system(shard), shard.shard)
@@ -230,14 +232,16 @@ class _View:
         return any(voter.node == shard.leader for voter in self._live(_voters(shard)))
 
     def _is_lost(self, shard: ShardInfo, learner: ReplicaInfo) -> bool:
-        """Whether a learner will not catch up, as its node is dead. A learner of the system shard
-        is permanent and waits for its node, unless the node is draining."""
+        """Return whether a non-voting replica should be given up because its node is dead."""
         node = self._nodes[learner.node]
+        # Every node keeps a replica of the system shard, so that one waits for its node to return,
+        # unless the node is draining.
         return not node.alive and (node.draining or not self._is_system(shard))
 
     def is_moving(self, shard: ShardInfo) -> bool:
-        """Whether replicas of the shard are moving. In an ordinary shard every learner belongs to a
-        move. In the system shard learners are permanent, so only one that is catching up does."""
+        """Return whether a replica of the shard is being added or moved to another node."""
+        # An ordinary shard has learners only during a move. The system shard has permanent
+        # learners, so only those that are catching up count.
         return shard.is_joint or (
             any(not r.is_caught_up for r in self._live(_learners(shard)))
             if self._is_system(shard)
@@ -286,8 +290,9 @@ class _View:
     # --- the next step ------------------------------------------------------------------------
 
     def next_step(self, shard: ShardInfo) -> Step | str | None:
-        """The next step towards the best placement of a shard. Returns the reason as a sentence if
-        no step is possible, and None if there is nothing to do now."""
+        """Return the next change that brings a shard's replicas closer to the nodes where they
+        belong. Returns an explanation instead if the shard is blocked, and None if there is nothing
+        to do now."""
         voters, learners = _voters(shard), _learners(shard)
         if not self._is_led(shard):
             return f"Shard {shard.shard} has no leader."
@@ -367,9 +372,10 @@ class _View:
     def _swap(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """Plan a change that swaps as many `ready` learners for `leavers` as possible. Returns None
-        if every such swap would give one machine a majority, so that another learner is needed
-        first."""
+        """Plan a membership change that promotes as many `ready` learners as possible, and removes
+        equally many of the voters in `leavers`. Returns None if there is nothing to swap or every
+        swap would put a majority on one machine, and an explanation if too few live voters would
+        remain."""
         if count := min(len(ready), len(leavers)):
             for joins, leaves in product(combinations(ready, count), combinations(leavers, count)):
                 if self._keeps_spread(shard, joins, leaves):
@@ -379,14 +385,16 @@ class _View:
     def _keeps_spread(
         self, shard: ShardInfo, joins: Sequence[ReplicaInfo], leaves: Sequence[ReplicaInfo]
     ) -> bool:
-        """Return whether a membership change preserves the shard's ability to survive the loss of
-        any machine. Also true if the shard lacks that ability now or in its target placement."""
+        """Return whether the voters `joins` can replace `leaves` without making the shard's quorum
+        depend on a single machine."""
         voters = _voters(shard)
         changed = [*(voter for voter in voters if voter not in leaves), *joins]
         before, best, after = (
             survives_any([self._machines[node] for node in nodes])
             for nodes in (_node_numbers(voters), self._targets[shard.shard], _node_numbers(changed))
         )
+        # There is nothing to protect if the shard depends on one machine already, or will in its
+        # target placement.
         return after or not (before and best)
 
     def _stuck(self, shard: ShardInfo) -> str | None:
@@ -454,12 +462,9 @@ class _View:
         return must + [step for step in steps if step not in must] if is_settled else must
 
     def _leader_costs(self, shard: ShardInfo) -> Mapping[int, int]:
-        """Return the nodes that may lead a shard, with the cost of choosing each. Voters that are
-        due to be removed are candidates only if no other voter can lead.
-
-        Before the last membership change, `_change_voters` moves the leadership to a remaining
-        voter, even on a cordoned node. It stays there until the change is done.
-        """
+        """Return the nodes that may lead a shard, each with the number of leadership transfers
+        needed: 0 for the current leader, 1 for the others. Replicas that are about to be removed
+        are only a last resort."""
         able = [
             v.node
             for v in self._live(_voters(shard))
@@ -467,6 +472,8 @@ class _View:
         ]
         staying = [node for node in able if node in self._targets[shard.shard]]
         leading = [voter.node for voter in _voters(shard) if voter.node == shard.leader]
+        # Before the last membership change, `_change_voters` moves the leadership to a remaining
+        # voter, even on a cordoned node. It must stay there until the change is done.
         is_waiting = shard.leader in self._targets[shard.shard] and not self._missing(shard)
         return {
             node: int(node != shard.leader)
@@ -480,8 +487,9 @@ class _View:
 
 
 def system_factor(nodes: Collection[NodeInfo]) -> int:
-    """Return how many voters the system shard should have, given enough nodes. This is five, or
-    three if only that keeps one machine or zone from holding a majority."""
+    """Return how many voters the shard with the cluster's member list should have, given enough
+    nodes. The answer is five, unless five would put a majority in one machine or zone and three
+    would not."""
     staying, zones = [node for node in nodes if not node.draining], zones_of(nodes)
     return max(
         (SYSTEM_VOTERS_MAX, TOLERANT_VOTERS_MIN),
