@@ -1,8 +1,8 @@
-"""Reads a context's history from memory, the state database and the archive.
+"""Reads a context's messages from wherever they are: memory, the node's database or the archive.
 
-A message is trimmed when it has been archived and removed from the nodes. Trimmed messages are
-always read from the archive, even if the window still holds them, so the boundary is a single seq.
-Other reads never wait for the archive.
+Old messages may be trimmed, which means removed from the nodes after they were archived. All
+messages up to the last trimmed seq are read from the archive. Reads of newer messages never wait
+for it.
 
 Changes to a message's metadata are stored separately, and `with_patches` applies them.
 """
@@ -61,7 +61,8 @@ class Cold(Protocol):
 
 
 class HistoryReader:
-    """Reads the histories of the contexts on one node. `cold` is None without an archive."""
+    """Reads contexts' messages from this node's storage, or from the archive if they are only
+    there. `cold` is the archive's reader, or None if there is no archive."""
 
     def __init__(self, cold: Cold | None = None) -> None:
         self.cold = cold
@@ -75,10 +76,12 @@ class HistoryReader:
         bytes_max: int,
         descending: bool = False,
     ) -> list[BodyRow]:
-        """The messages in ascending ranges as (seq, body), the last one first if `descending`.
-        Stops once they have `bytes_max` bytes; returns at least one. If the context is purged
-        during the read, returns only the messages read before; `replica.context` shows that it is
-        gone."""
+        """Return the messages in the ascending seq `ranges` as (seq, JSON), newest first if
+        `descending`. Stops after the message with which their size reaches `bytes_max`.
+
+        If the context is purged during the read, returns the messages read so far, without an
+        error.
+        """
         rows: list[BodyRow] = []
         for first, last in reversed(ranges) if descending else ranges:
             while first <= last and (present := same_context(replica, context)) is not None:

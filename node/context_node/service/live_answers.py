@@ -1,7 +1,8 @@
-"""A node's in-memory state of streaming answers: their saved drafts, leases and unsaved text.
+"""A node's in-memory state of the answers that are being streamed.
 
-Every replica knows the drafts, because it applies their saves. Only the leader of a shard has its
-leases. A new leader gives each draft a fresh lease, as etcd does after an election.
+A draft is the part of an answer that was saved so far; every replica knows it. A lease is the app's
+claim that it is still writing; only the shard's leader knows it. A new leader gives each draft a
+fresh lease, as etcd does after an election.
 
 Time is counted in ticks of one second, not read from a clock. So a node that was paused does not
 expire the leases whose renewals are waiting in its sockets.
@@ -32,11 +33,12 @@ from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import Event
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
-"""Runs a coroutine as a named task of the node, which cancels it when it stops."""
+"""A function that starts a coroutine as a named background task. The task is cancelled when the
+node stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
-"""How many seconds an unfinished answer may go without a save if its app holds no lease, like the
-clients of 0.2."""
+"""After this many seconds without a save, a streaming answer counts as abandoned. This applies to
+apps that do not renew a lease to show that they are alive, such as clients of release 0.2."""
 
 
 @dataclass(slots=True)
@@ -44,25 +46,28 @@ class Lease:
     """An app's claim that it is still writing an answer. It expires unless it is renewed."""
 
     status: LeaseStatus = "held"
-    """A lost lease is remembered for `LEASE_S`, so that a late renewal cannot revive it."""
+    """`held` while the app may write its answer, `stopped` once it is told to stop, and `lost`
+    after a release or expiry. A lost lease is kept for `LEASE_S`, so that a late renewal cannot
+    revive it."""
     idle_ticks: int = 0
     seq: int = 0
-    """The seq of the newest message in the turn that this lease covers."""
+    """The seq of the question that is being answered, or of the answer's newest message once one is
+    saved."""
     waiting: set[str] = field(default_factory=set)
-    """The ids of the leases that were refused because this lease is answering the same question."""
+    """The lease ids of other workers that asked to answer the same question, and were refused."""
     stopped_waiting: set[str] = field(default_factory=set)
-    """The ids of the leases that were waiting when the answer was stopped. The stop applies to them
-    too, but not to a later retry."""
+    """The lease ids of the workers that were waiting to take over when the user stopped this
+    answer. These workers must not start the answer again."""
     is_revoked: bool = False
     """Whether the answer is no longer wanted, for example because its question was edited or
     purged."""
 
     def stop(self) -> None:
-        """Tell the writer to end its answer."""
+        """Mark the lease as stopped, which tells the app to end its answer."""
         self.status, self.stopped_waiting = "stopped", set(self.waiting)
 
     def revoke(self) -> None:
-        """Stop the writer, and let it add no further message."""
+        """Tell the app to end its answer, and refuse any further messages under this lease."""
         if self.status != "lost":
             self.stop()
             self.is_revoked = True
@@ -77,9 +82,11 @@ class Draft:
     size_bytes: int = 0
     piece: Piece | None = None
     may_store_piece: bool = False
-    """Whether the node may save the unsaved text in `piece` if it has to end the answer itself."""
+    """Whether the app allows the node to save `piece`, the text streamed since the last save, if
+    the app fails to finish the answer."""
     watched_ticks: int = 0
-    """For how many more seconds the answer counts as having subscribers on another node."""
+    """The seconds left until the leader assumes that nobody on another node is watching this
+    answer. Each poll from another node restarts the countdown."""
 
 
 class LiveContext:
@@ -112,7 +119,8 @@ class LiveContext:
         return LeaseView(status, is_followed, seq)
 
     def lease_drafts(self) -> None:
-        """Create a lease for each unfinished answer that lacks one, as after a change of leader."""
+        """Give each unfinished answer a lease if it has none, as after a change of leader. The
+        answer then expires unless its app renews that lease."""
         for seq, draft in self.drafts.items():
             if draft.lease_id not in self.leases:
                 self.leases[draft.lease_id] = Lease(seq=seq)
@@ -144,8 +152,11 @@ class LiveContext:
                 done.set()
 
     def tick(self, *, has_leases: bool) -> list[str]:
-        """Let one second pass, and return the ids of the leases that have expired. `has_leases` is
-        false while writers may not have been able to renew them here."""
+        """Age the context's leases by one second, and return the ids of those that have expired.
+
+        Pass `has_leases=False` while apps may be unable to renew, such as right after an election.
+        The longer timeout `UNLEASED_TICKS` then applies.
+        """
         for draft in self.drafts.values():
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
         if self.replica.leads:
@@ -193,16 +204,17 @@ class LiveAnswers:
         return sum([len(live.drafts) for live in self.contexts.values() if live.replica.leads])
 
     def of(self, replica: Replica, context_id: str) -> LiveContext:
-        """Return the state of a context's answers. It starts empty on first use, and after the
-        replica was replaced."""
+        """Return the object that tracks a context's answers in progress. Creates an empty one if
+        there is none for this replica yet."""
         live = self.contexts.get(context_id)
         if live is None or live.replica is not replica:
             live = self.contexts[context_id] = LiveContext(replica, context_id)
         return live
 
     def check_writer(self, context: Context | None, lease_id: str) -> None:
-        """Raise `VersionConflict` if a stopped answer tries to add a message after the chat has
-        moved on. That message would take the user back to the branch that they have left."""
+        """Raise `VersionConflict` if an app appends to a stopped answer after the user has moved
+        on, for example by editing the question. The append would switch the chat back to the old
+        branch."""
         if context is None or context.meta.status != ACTIVE:
             return
         live = self.contexts.get(context.id)
@@ -223,11 +235,11 @@ class LiveAnswers:
         return live.drafts[seq].piece if live is not None and seq in live.drafts else None
 
     def discover(self, replica: Replica, context: Context, read: Iterable[BodyRow] = ()) -> None:
-        """Register unfinished answers that this process never saw being saved, so that they expire
-        and their readers do not wait for ever.
+        """Start tracking unfinished answers that this process did not see being saved, as after a
+        restart. Otherwise they would never time out, and their readers would wait for ever.
 
-        After a restart or a snapshot, they are among the context's open messages. After a fork or
-        an import they are closed, and are only found among the rows that were just `read`.
+        A context lists its own streaming messages, but not those that a fork or an import has
+        copied into it. To find these too, pass any messages that were just read as `read`.
         """
         if context.meta.status != ACTIVE:
             return
@@ -244,8 +256,8 @@ class LiveAnswers:
             self._note_change(live)
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Update the unfinished answers from an applied event. Call this before subscribers get the
-        event."""
+        """Update the tracked answers after a change to a context, such as a saved or an erased
+        message. Call this before subscribers get the `event`."""
         if event.kind == "message":
             context = replica.machine.contexts[event.context_id]
             # Only the first body can replace an existing message. The others are the newest in the

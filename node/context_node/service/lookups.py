@@ -42,7 +42,8 @@ from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 LOCAL_WAIT_S = 2.0
-"""How long a local read waits for its replica to reach the requested version."""
+"""How long a read that asks for a minimum version of a context waits for this node's replica to
+catch up."""
 
 NOT_REFILLED = (
     "The window may lack older messages that its present settings would keep. They return with the"
@@ -50,16 +51,18 @@ NOT_REFILLED = (
 )
 
 TOKEN_BYTES = 5
-"""The usual size of a token in a stored message."""
+"""The typical number of stored bytes for each token, used to estimate a window's memory from its
+token budget."""
 
 
 async def find_context(
     shards: ShardDirectory, context_id: str, local: int | None = None
 ) -> tuple[Replica, Context]:
-    """Return this node's replica and the context, including every acknowledged write (H5).
+    """Look up a context, and return it with this node's replica of its shard.
 
-    If `local` is given, the read is not linearizable, and only needs that minimum version (0 for
-    any). Raises `ContextNotFound`, and `Unavailable` if the replica cannot catch up.
+    By default, the context reflects every acknowledged write (H5). If `local` is given, it may be
+    out of date, but has at least that version. Raises `ContextNotFound`, and `Unavailable` if the
+    replica cannot catch up.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -159,7 +162,8 @@ def find_view(replica: Replica, context_id: str, *, has_preamble: bool = False) 
 def describe_context(
     replica: Replica, context: Context, *, has_preamble: bool = False
 ) -> ContextView:
-    """A context as GET returns it; with its own instructions and tools if `has_preamble`."""
+    """Build the API's description of a context, as a GET returns it. With `has_preamble`, include
+    the instructions and tools that were set on the context."""
     context.meta.window.tokens = context.window.tokens
     own = context.preamble if has_preamble else NO_PREAMBLE
     own = own.with_settings(None, None, is_override=False)  # without those of the last call
@@ -234,8 +238,9 @@ def context_view(
 def window_members(
     meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
 ) -> dict[str, Any]:
-    """Return a window response's fields about its model, with warnings if old messages have yet to
-    be reloaded or summarized."""
+    """Return the fields of a window response that name the model and list warnings, for example
+    that the policy's summarizer is failing. `needs_refill` adds a warning that the window may lack
+    old messages that would now fit."""
     members, run = model_members(meta.config, model), meta.window.run
     if needs_refill:
         members["warnings"] = [*members.get("warnings", ()), NOT_REFILLED]
@@ -255,8 +260,9 @@ def window_members(
 
 
 def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
-    """Return a window response's fields that name the context's model, with any warnings about it,
-    or about `model` if the read names another."""
+    """Return the fields of a window response that describe the context's model: its name, and
+    warnings such as "the model is unknown". If the read asks for a different `model`, the warnings
+    are about that model."""
     names = {"model": config.alias, "model_family": config.model}
     if not config.alias:
         names = {"model": config.model} if config.model else {}
@@ -267,8 +273,12 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
 
 
 def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
-    """Return the response fields `model_known` and `warnings` for a model, or nothing if `name` is
-    empty. With `has_own_budget`, the advice to set a budget is left out."""
+    """Return the response fields `model_known` and `warnings` for the model `name`, if one is
+    named.
+
+    The warnings say that `token_budget` is too large for the model, or that the model's limit is
+    uncertain. The latter is left out if a budget was set explicitly (`has_own_budget`).
+    """
     if not name:
         return {}
     model, warnings = model_profile(name), []

@@ -1,8 +1,9 @@
-"""Named policies. The system group holds the original of each, and every shard a copy.
+"""Stores named policies, and copies them to every shard.
 
-A PUT goes to the system group. Then the leader of each shard writes the new generation to that
-shard's own log, so that all replicas of a shard agree at every index. The state machine refuses an
-older generation.
+A policy is first written to the system Raft group, which holds cluster-wide data. Each shard's
+leader then writes a copy to its own log, so that all replicas of the shard switch at the same log
+index. Each change has a generation number, and a shard refuses a copy that is older than the one it
+has.
 """
 
 import asyncio
@@ -60,21 +61,23 @@ POLICIES_BYTES_MAX = 8 << 20
 """Maximum size of all policies together. Every node has them in memory."""
 
 COPIED_BYTES_MAX = 1 << 20
-"""If a policy's copies for all shards together exceed this size, they are proposed one shard at a
-time."""
+"""Every shard stores a copy of each policy. The copies are written concurrently if they total at
+most this many bytes, and otherwise one shard at a time."""
 
 
 @dataclass(kw_only=True, eq=False)
 class NamedPolicies(Operations):
-    """The operations of `/v1/policies`. Also copies policies from the system group to the shards
-    that this node leads."""
+    """The operations of `/v1/policies`. Also keeps the copies of the policies up to date in the
+    shards that this node leads."""
 
     defaults: Defaults
     compactor_keys_dir: Path | None
     _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held from checking the total size of all policies until the new policy is applied."""
+    """Serializes writes of policies, so that two concurrent writes cannot together exceed the size
+    limit for all policies."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Makes large or restored policies be copied to one shard at a time."""
+    """Held while a policy is copied to a shard, if the copies must be made one at a time, as for a
+    large policy."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
@@ -122,8 +125,9 @@ class NamedPolicies(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def delete_policy(self, name: str) -> None:
-        """Delete a policy. Contexts that use it keep the copy in their shard; no other context may
-        refer to it from now on. Raises `OutcomeUnknown` as `put_policy` does."""
+        """Delete a policy. Contexts that already use it keep working, but no other context can
+        choose it. Raises `OutcomeUnknown` if the deletion was stored but has not reached every
+        shard."""
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(DeletePolicyCommand(self.now_ms(), name)))
         await self._copy_stored(system.machine.policies[name].record)
@@ -150,14 +154,14 @@ class NamedPolicies(Operations):
         )
 
     async def reconcile(self) -> None:
-        """Copy every policy to the shards that lack it: the node may have stopped between a PUT and
-        its copies."""
+        """Copy every policy to the shards that lack its latest version. This completes any update
+        of a policy that a crash has interrupted."""
         for record in await self._records():
             await self._copy(record)
 
     async def keep_copying(self) -> None:
-        """In a cluster: keep copying policies from this node's replica of the system group to the
-        shards that it leads, until cancelled. A PUT does not reach a shard that has no leader."""
+        """Keep copying new and changed policies to the shards that this node leads, until
+        cancelled. This catches up a shard that had no leader when a policy changed."""
         while True:
             await asyncio.sleep(COPY_INTERVAL_S)
             system = self.shards.held(SYSTEM_SHARD)
@@ -168,8 +172,8 @@ class NamedPolicies(Operations):
                     await self._copy(policy.record)
 
     async def _copy_stored(self, record: PolicyRecord) -> None:
-        """Copy a policy that the system group has just stored. Raises `OutcomeUnknown` if a shard
-        on this node refuses it: any other error would mean that the PUT had no effect."""
+        """Copy a policy that was just changed to all shards. A failure on this node is raised as
+        `OutcomeUnknown`, because the change is already stored and will still take effect."""
         try:
             await self._copy(record)
         except ApiError as error:
@@ -181,8 +185,9 @@ class NamedPolicies(Operations):
         await self._copy_on_other_leaders()
 
     async def _copy_on_other_leaders(self) -> None:
-        """Have the other nodes copy now, so that the caller's next request finds the change. A
-        shard that is down must not block it; `keep_copying` updates that shard when it returns."""
+        """Ask every shard's leader to fetch the latest policies now, so that the client's next
+        request sees its change. Failures and timeouts are ignored, because `keep_copying` catches
+        up later."""
         if self.router is None:
             return
         with suppress(TimeoutError):
@@ -266,11 +271,12 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """Record in a policy when its retention last changed, and when it stopped being the default. An
-    unchanged policy keeps its dates, because the operator stores it repeatedly."""
+    """Return the policy with two timestamps that delay the deletion of idle chats after a change:
+    when its retention period took effect, and when it stopped being the default policy."""
     present = system.machine.policies.get(record.name)
     old = present.record if present else msgspec.structs.replace(record, deleted=True)
     since_ms, until_ms = old.retention_since_ms, old.default_until_ms
+    # The operator stores the same policy repeatedly, which must not reset the dates.
     is_changed = old.deleted or (old.retention, old.default) != (record.retention, record.default)
     if is_changed and not has_previous_rules(system):  # Nodes of 0.2 would not store the dates.
         since_ms = now_ms
@@ -280,7 +286,8 @@ def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) ->
 
 
 def has_previous_rules(replica: Replica) -> bool:
-    """Whether the cluster still follows the rules of 0.2, until its upgrade is finalized."""
+    """Return whether the cluster must still behave like release 0.2, because the upgrade from that
+    release has not been finalized."""
     return previous_rules.apply_to(replica.rules_in_force(NEWEST_RULES).compaction_revision)
 
 
@@ -308,8 +315,12 @@ def _view(record: PolicyRecord) -> NamedPolicyView:
 
 
 def policy_spec(choice: PolicyChoice | None) -> PolicySpec | None:
-    """A request's policy in its replicated form. Raises `InvalidPolicy` for an unknown strategy or
-    a wrong config, and `InvalidRequest` without a strategy or ref, so that apply never sees one."""
+    """Validate the policy given in a request, and convert it to the form that is stored in the Raft
+    log.
+
+    Raises `InvalidPolicy` for an unknown strategy or a wrong config, and `InvalidRequest` if it has
+    neither a `strategy` nor a `ref` to a named policy.
+    """
     if choice is None:
         return None
     if choice.ref is not None:
@@ -328,8 +339,8 @@ def policy_spec(choice: PolicyChoice | None) -> PolicySpec | None:
 
 
 def policy_config(config: Mapping[str, Any]) -> bytes:
-    """A policy's config in its replicated form. Raises `TooLarge` above `POLICY_CONFIG_BYTES_MAX`:
-    each shard and each context with the policy keeps a copy."""
+    """Encode a policy's config as JSON for storage. Raises `TooLarge` above
+    `POLICY_CONFIG_BYTES_MAX`, because every shard or context with the policy keeps a copy."""
     data = encode_json(config)
     if len(data) > POLICY_CONFIG_BYTES_MAX:
         raise TooLarge(
@@ -343,9 +354,12 @@ def policy_config(config: Mapping[str, Any]) -> bytes:
 def check_numbers(
     budget: int | None, trigger: float | None, target: float | None, tokenizer: str | None
 ) -> None:
-    """Validate a budget, the compaction ratios and a tokenizer. Raises `InvalidRequest` for a value
-    out of range or an unknown tokenizer, and `Unprocessable` if the target is not below the
-    trigger."""
+    """Validate a token budget, a tokenizer's name, and the shares of the budget at which compaction
+    starts (`trigger`) and stops (`target`).
+
+    Raises `InvalidRequest` for a value out of range or an unknown tokenizer, and `Unprocessable` if
+    the target is not below the trigger.
+    """
     if budget is not None and not 1 <= budget <= TOKEN_BUDGET_MAX:
         raise InvalidRequest(
             f"token_budget must be from 1 to {TOKEN_BUDGET_MAX:,}, not {budget}.",

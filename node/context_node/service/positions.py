@@ -1,6 +1,7 @@
-"""Finds the contexts of one replica that match a filter, in the filter's order.
+"""Finds the contexts in one shard that match a list request's filter, in the requested order.
 
-It flushes nothing: contexts with pending changes come from memory, and their rows are ignored.
+Most are found through the database's indexes. Contexts whose latest changes are not in the database
+yet are checked in memory, so a list never waits for a disk write.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,7 +14,7 @@ from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.list_filter import ListFilter, Position, Search, position
 
 READS_PER_SLICE = 32
-"""How many records are compared with a filter before yielding to other requests."""
+"""How many contexts a listing checks against its filter before it lets other requests run."""
 
 
 async def find_positions(
@@ -101,7 +102,8 @@ def _pending(
 
 
 def stored_meta(replica: Replica, context_id: str) -> ContextMeta | None:
-    """The record of a context as of the last flush; None if it was purged since."""
+    """Read a context's settings and counters from the database, ignoring changes that are only in
+    memory. Returns None if the context is not there or has been purged."""
     if context_id in replica.machine.changes.purged_ids:
         return None
     row = replica.store.context_by_id(context_id)

@@ -1,10 +1,10 @@
-"""Counts tokens and encodes messages before a command is proposed.
+"""Counts the tokens of messages, instructions and tools, and encodes messages for the Raft log.
 
-The context's model decides how tokens are counted, and gives the default budget. The instructions
-and tools of contexts and policies, together called the preamble, are counted here too.
+The context's model decides the tokenizer and the default budget. Instructions and tools are
+together called the preamble.
 
-A policy is counted only with the tokenizers of its contexts, because each vocabulary takes memory.
-So each shard keeps the counts for its own copy (`Policy.sizes`).
+Every loaded tokenizer takes memory. So a shard counts a policy's preamble only with the tokenizers
+that its contexts use, and keeps the results in `Policy.sizes`.
 """
 
 import asyncio
@@ -62,7 +62,8 @@ from context_windows.window.preambles import Preamble, Sizes
 from context_windows.window.synthetic_items import ListItem
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
-"""How many messages and characters are counted before yielding to other requests: about 1 ms."""
+"""The most messages and characters to tokenize before letting other requests run. That much takes
+about 1 ms."""
 
 Result = TypeVar("Result")
 
@@ -84,11 +85,11 @@ class MessagePreparer:
         strategy: Strategy = DEFAULT_STRATEGY,
         tools: bytes = b"",
     ) -> tuple[PreparedMessage, ...]:
-        """Count the tokens of new messages, and encode them for the log.
+        """Count the tokens of new messages, and encode them for the Raft log.
 
-        `has_key` says whether the request has an idempotency key. `strategy` may require more, such
-        as compressed tool results. A part that loads one of the deferred `tools` is charged for its
-        definition.
+        `has_key` says whether the request has an idempotency key. Tool results are also compressed
+        if the policy's `strategy` asks for that. If a message loads one of the `tools` on demand,
+        that tool's definition counts towards the message's tokens.
         """
         deferred = NO_COSTS
         if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
@@ -149,9 +150,11 @@ class MessagePreparer:
 
 
 def defaults_for(model: str | None, defaults: Defaults, family: str | None = None) -> Defaults:
-    """Return the default budget and tokenizer for a model, falling back to `defaults` for what is
-    unknown. With `family`, `model` is an alias for it. Raises `InvalidRequest` for a family without
-    a model."""
+    """Return a model's default token budget and tokenizer, falling back to `defaults`.
+
+    If `model` is an alias, such as a deployment's name, `family` names the real model. Raises
+    `InvalidRequest` for a family without a model.
+    """
     if model is None:
         if family is not None:
             raise InvalidRequest(
@@ -203,9 +206,9 @@ async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
 async def preamble_change(
     old: Preamble, new: Preamble, tokenizer: str, *, recount: bool
 ) -> PreambleChange | None:
-    """Return the change from the `old` to the `new` instructions and tools, or None if they are
-    equal. Only changed values are written to the log, and only they are counted unless `recount` is
-    set."""
+    """Describe a change to a context's instructions and tools for the Raft log, with their new
+    token counts. Returns None if there is nothing to update. Unchanged text is left out, and its
+    tokens are counted again only with `recount`."""
     instructions = None if new.instructions == old.instructions else new.instructions
     tools = None if new.tools == old.tools else new.tools
     is_same = instructions is None and tools is None and new.overridden == old.overridden
@@ -221,7 +224,8 @@ async def preamble_change(
 
 
 async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: int) -> CopyPolicy:
-    """The command that copies a policy to a shard whose contexts have these tokenizers."""
+    """Build the command that copies a policy to a shard, with the token counts of the policy's
+    instructions and tools for each of the `tokenizers`."""
     sizes = {name: await count_preamble(record.preamble, name) for name in sorted(tokenizers)}
     return CopyPolicy(at_ms, record, sizes)
 
@@ -242,10 +246,12 @@ async def count_open_cuts(
     rules: Rules,
     replaced_id: str | None = None,
 ) -> None:
-    """Count exactly what a streaming message costs when truncated, if deltas of 0.2 have left only
-    upper bounds. Skips the message `replaced_id`, which is about to be overwritten.
+    """Store exact token counts for the shortened forms of a streaming message, which compaction may
+    use. This is needed only if release 0.2 has added text to the message, because it stored only
+    upper bounds.
 
-    Raises `Stale` if another delta comes first, and the errors of `Replica.propose`.
+    Skips the message `replaced_id`, which is about to be overwritten. Raises `Stale` if the message
+    grows in the meantime, and the errors of `Replica.propose`.
     """
     context = replica.context(context_id)
     opened = context and context.meta.open_message(context.meta.open_seq)
@@ -262,8 +268,8 @@ async def count_open_cuts(
 
 
 def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:
-    """Return whether counting these messages takes longer than counting `chars_max` characters of
-    text. The default is the limit for counting on the event loop."""
+    """Return whether tokenizing these messages is more work than tokenizing `chars_max` characters
+    of text. With the default limit, True means that the work belongs in a thread."""
     characters = 0
     for message in messages:
         for part in message.parts:

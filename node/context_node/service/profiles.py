@@ -1,15 +1,14 @@
-"""Keeps a user's profile: a short list of facts that is shown at the start of each new chat.
+"""Keeps a user's profile: a short list of facts that the model sees at the start of each new chat.
 
     entry = await profiles.remember(id, scope, "Lives in Oslo.", [3], [Source("chat-1", 12)], actor)
     await profiles.forget(id, scope, entry.id, [], actor)
 
-A profile is an ordinary context, with one message for each entry. The exact message that a fact
-came from is unknown. So an entry lists as its sources every chat in which it, or an entry that it
-replaced, was written.
+A profile is an ordinary context, with one message for each fact. A fact lists its sources: the
+chats in which it, or a fact that it replaced, was learned.
 
-Invariants (H8): a source chat is marked as shared before the entry exists, so that an erasure there
-also erases the entry. Sources are blocked from recall before their entry is forgotten or replaced,
-so that a retry can still find them.
+Two orders of events protect privacy (H8). A source chat is flagged before its fact is added, so
+that erasing a message there also erases the fact. And a fact's sources are hidden from other chats
+before the fact is removed, so that a retry after a failure still knows them.
 """
 
 import asyncio
@@ -43,8 +42,8 @@ from context_node.state.shard.sharing import RecallScope
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000
-"""The most references to source chats that a user's profile may hold. They are all read at the
-start of each new chat."""
+"""Each fact in a user's profile lists the chats that it came from. This limits the total length of
+those lists, because the whole profile is read at the start of each new chat."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -62,8 +61,9 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """Return the scope, such as a user, within which a context shares memory, and a reference
-        to its last message. Raises `ContextNotFound`, and `Unprocessable` if it has no scope."""
+        """Return the group of chats with which a context shares remembered facts, such as one
+        user's chats, and a reference to the context's last message. Raises `ContextNotFound`, and
+        `Unprocessable` if memory is off for the context."""
         replica, context = await find_context(self.shards, context_id)
         if (peers := peers_of(context, replica.machine.policies, self.tenants)) is None:
             raise Unprocessable(
@@ -74,8 +74,8 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def has_new_erasure(self, context_id: str) -> bool:
-        """Return whether a message was erased since the context's newest user message, in which
-        case the model may still have read it. Raises `ContextNotFound`."""
+        """Return whether any message was erased after the user's latest question. If so, the model
+        that is answering may have seen the erased text. Raises `ContextNotFound`."""
         history = (await find_context(self.shards, context_id))[1].meta.history
         return any(history.erased_version > version for _, version in history.questions[-1:])
 
@@ -97,11 +97,12 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> ProfileEntry:
-        """Add a fact to a user's profile, replacing the entries with the ids in `replaces`.
+        """Add a fact to a user's profile, replacing the facts whose ids are in `replaces`. `asking`
+        names the chat in which the fact was learned, if any. The same text is never listed twice,
+        so a retry is safe.
 
-        `asking` names the chat whose model is adding it, if any. If the profile already has this
-        text, only the source is added, so a retry is safe. Raises `MessageNotFound`, and
-        `Unprocessable` for a secret or a full profile.
+        Raises `MessageNotFound` for an unknown id, and `Unprocessable` if the text looks like a
+        password or the profile is full.
         """
         if secrets_in(text):
             raise Unprocessable(
@@ -131,8 +132,11 @@ class Profiles(Operations):
     async def forget(
         self, profile_id: str, scope: RecallScope, id: int, asking: Sequence[Source], actor: Actor
     ) -> None:
-        """Erase a fact from a user's profile, and stop other chats from recalling it from its
-        sources or from the `asking` chat. Raises `MessageNotFound`."""
+        """Erase the fact `id` from a user's profile. Raises `MessageNotFound` if there is none.
+
+        So that other chats cannot find the fact again, this also hides the messages that it came
+        from, and the chat in which the user asked to forget it (`asking`).
+        """
         async with self._turns.setdefault(profile_id, asyncio.Lock()):
             entries = await self.entries(profile_id)
             if (entry := next((each for each in entries if each.id == id), None)) is None:
@@ -156,8 +160,9 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> None:
-        """Erase a newly added fact and raise `Unprocessable` if a possible source was erased while
-        it was being added."""
+        """Undo adding the fact `entry`, and raise `Unprocessable`, if something it may be based on
+        was erased in the meantime: a fact that it replaces (`old`), or a message in the chat that
+        added it (`asking`)."""
         kept = await self.entries(profile_id)
         is_lost = any(each not in kept for each in old)
         for source in asking:

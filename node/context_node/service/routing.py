@@ -37,12 +37,16 @@ from context_node.state.api.errors import Stale, Unavailable
 from context_node.state.shard.commands import Rules
 
 FREE_ATTEMPTS = 2
-"""How often a write is tried before it makes other writes to its context wait. A result for a tool
-call that has left the window always needs two attempts."""
+"""How many attempts a write gets alongside other writes to its context. After that, the others must
+wait, so that it cannot starve.
+
+It is 2 because some appends need a second attempt even without competition, to load an old tool
+call.
+"""
 
 RETRIES_MAX = 8
-"""How often a write is retried while it blocks other writes to its context. Writes that were
-already in progress can still invalidate the first retries."""
+"""How many more attempts a repeatedly conflicting write gets once new writes to its context are
+held back. It may need several, because writes that had already begun can still conflict with it."""
 
 
 class On(Enum):
@@ -51,7 +55,8 @@ class On(Enum):
     SHARD_LEADER = auto()
     """On the leader of the shard that the first argument names: a context id, or a shard number."""
     SHARD_REPLICA = auto()
-    """On this node if it has a working replica of that shard, and otherwise on the leader."""
+    """On this node if it has a working replica of the shard that the first argument names, and
+    otherwise on that shard's leader."""
     SYSTEM_LEADER = auto()
     """On the leader of the system Raft group, which holds cluster-wide data such as policies."""
     SYSTEM_REPLICA = auto()
@@ -82,15 +87,19 @@ Method = Callable[Concatenate[Self, P], Coroutine[Any, Any, Result]]
 
 
 def read(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
-    """Declare an operation that changes nothing. If its response is lost between two nodes, it
-    raises `Unavailable`."""
+    """Return a decorator for a method that changes no stored data, and must run on the node that
+    `on` selects. The caller gets `Unavailable` if that node's response is lost."""
     return lambda method: _declare(method, on, is_write=False)
 
 
 def write(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
-    """Declare an operation that changes something. If its response is lost between two nodes, it
-    raises `OutcomeUnknown`. It may raise `NotShardLeader` only before it has an effect, because
-    it then runs again on the new leader."""
+    """Return a decorator for a method that changes data, and must run on the node that `on`
+    selects.
+
+    The caller gets `OutcomeUnknown` if that node's response is lost. The method may raise
+    `NotShardLeader` only before it has changed anything, because the call is then repeated on the
+    new leader.
+    """
     return lambda method: _declare(method, on, is_write=True)
 
 
@@ -129,7 +138,8 @@ def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Meth
 
 @dataclass(eq=False)
 class OperationRouter:
-    """Runs each operation on the node of a cluster that its declaration names."""
+    """Sends each call of a `@read` or `@write` method to the node that must run it, such as the
+    shard's leader."""
 
     shards: ShardDirectory
     members: Members
@@ -214,13 +224,16 @@ class Proposer:
 
     def __init__(self) -> None:
         self._retrying: dict[str, asyncio.Event] = {}
-        """For each context that a retrying write has blocked, an event that is set when that write
-        ends."""
+        """The contexts in which new writes must wait while a conflicting write is retried. Each has
+        an event that is set when they may continue."""
 
     async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
-        """Call `attempt` until it does not raise `Stale`, and return its result. `name` is the
-        context's id. `attempt` must not call this method, or it could deadlock. Raises
-        `Unavailable` after `RETRIES_MAX` retries."""
+        """Run a write, and return its result. `attempt` is called again whenever it raises `Stale`,
+        which means that the context `name` has changed in the meantime.
+
+        Raises `Unavailable` after `RETRIES_MAX` retries. `attempt` must not call `repeat` itself,
+        which could deadlock.
+        """
         for _ in range(FREE_ATTEMPTS):
             while name in self._retrying:
                 await self._retrying[name].wait()

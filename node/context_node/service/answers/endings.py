@@ -27,7 +27,8 @@ from context_windows.messages.parts import CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 
 ALTERNATIVES_MAX = 16
-"""The most branches to search for a non-empty answer after a regeneration has failed."""
+"""When regenerating an answer fails, the chat switches back to an earlier answer. This is the most
+branches that are searched for one that is not empty."""
 
 CANCELLED = "It was cancelled."
 """The error text for a tool call that was pending when its answer was interrupted. The TypeScript
@@ -44,8 +45,11 @@ class Endings:
     histories: HistoryReader
 
     async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
-        """Close an unfinished answer, including the text that subscribers have already seen. Raises
-        `VersionConflict` on a concurrent write, which may be the app's own final save."""
+        """Save the interrupted answer `seq` as finished, with the reason `ending` in its metadata.
+        Text that was streamed since the last save is included, if the app has allowed that.
+
+        Raises `VersionConflict` on a concurrent write, which may be the app's own final save.
+        """
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
             return
@@ -63,11 +67,12 @@ class Endings:
             live.drafts.pop(seq, None)
 
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Record `ending` in an empty assistant message, for an answer that was interrupted before
-        its first word or during a tool call. Such a message never enters a window.
+        """Append an empty assistant message whose metadata says why an answer was interrupted. This
+        is for interruptions with no unfinished message to mark: before the answer's first word, or
+        during a tool call. The model never sees the empty message.
 
-        `seq` is the turn's newest message. Returns the new message's seq, or `seq` if none was
-        needed.
+        `seq` is the last message before the interruption. Returns the new message's seq, or `seq`
+        if nothing was appended.
         """
         meta = require_context(live.replica, live.id).meta
         version = meta.version
@@ -80,8 +85,8 @@ class Endings:
         return (await self.appends.append(live.id, Append([empty], if_version=version))).last_seq
 
     async def restore_previous_answer(self, live: LiveContext, seq: int) -> None:
-        """Switch back to the previous answer if message `seq` is an empty answer that replaced it,
-        as happens after a failed regeneration."""
+        """Undo a failed regeneration: if message `seq` is an empty answer, switch the chat back to
+        an earlier answer to the same question."""
         meta = require_context(live.replica, live.id).meta
         version = meta.version
         siblings = meta.tree.siblings([seq]).get(seq, []) if seq == meta.head_seq else []
@@ -123,9 +128,10 @@ def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
 
 
 def _ended(part: dict[str, Any]) -> dict[str, Any]:
-    """Mark an AI SDK message part as done, or as cancelled if it is a pending tool call, which
-    would otherwise keep its message open."""
+    """Return the final form of one part of an interrupted AI SDK message. Streaming text becomes
+    `done`, and a tool call without a result gets the error "It was cancelled." """
     state = str(part.get("state"))
+    # A message counts as unfinished for as long as one of its tool calls lacks a result.
     if part_kind(part) == CALL_AND_RESULT and not state.startswith("output-"):
         kept = {name: value for name, value in part.items() if name != "approval"}
         return {**kept, "state": "output-error", "errorText": CANCELLED}

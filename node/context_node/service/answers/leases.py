@@ -1,10 +1,11 @@
-"""Grants, renews and expires the leases of writers, and stops their answers.
+"""Grants, renews and expires leases, and stops answers at the user's request.
 
-A lease says that a writer is alive. When it expires, the leader ends the answer as `abandoned`. A
-lease whose id has the form `TURN:WORKER` is also a lock: only one worker gets it for each turn.
+While an app streams an answer, it keeps renewing a lease to show that it is alive. If the lease
+expires, the shard's leader ends the answer as `abandoned`. A lease whose id has the form
+`TURN:WORKER` is also a lock: only one of the app's workers gets to answer each question.
 
-The lock only saves model calls. What keeps a turn from being stored twice is the idempotency key of
-each step, so a lease that is granted twice around an election does no harm to the history.
+The lock only avoids duplicate model calls. Idempotency keys keep an answer from being stored twice,
+so a lease that is granted twice around an election does no harm to the history.
 """
 
 import asyncio
@@ -38,11 +39,11 @@ logger = logging.getLogger("contextstore.service")
 TICK_S = 1.0
 
 STOP_WAIT_S = 1.0
-"""How long a stop request waits for the app to save the answer itself. That save contains all the
-text that the user has seen."""
+"""When a user stops an answer, the node waits this long for the app's final save before it ends the
+answer itself. The app's save is better, because it has all the text that the user has seen."""
 
 LEASES_MAX = 256
-"""Maximum number of leases that are held for one context."""
+"""The most answers that may be in progress in one context. Each holds one lease."""
 
 ATTEMPTS_MAX = 8
 """How often to try ending an answer when concurrent writes keep causing version conflicts."""
@@ -50,16 +51,19 @@ ATTEMPTS_MAX = 8
 
 @dataclass(kw_only=True, eq=False)
 class Leases(Operations):
-    """The operations on leases, by which an app shows that it is still writing an answer. Call
-    `check_level` first. Each raises `ContextNotFound` and `ContextTombstoned`."""
+    """The operations on leases, by which an app shows that it is still writing an answer.
+
+    Call `check_level` first, to make sure that all nodes support leases. Each operation raises
+    `ContextNotFound` for an unknown context, and `ContextTombstoned` for a deleted one.
+    """
 
     answers: LiveAnswers
     endings: Endings
     writes: Writes
     level: Callable[[], int]
     _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """For each shard that this node leads, the Raft term and the number of ticks it has led so
-    far."""
+    """For each shard that this node leads: the Raft term, and for how many seconds the node has led
+    the shard in that term."""
 
     def check_level(self) -> None:
         """Raise `Unprocessable` while the cluster may still have older nodes without support for
@@ -72,8 +76,11 @@ class Leases(Operations):
 
     @write(On.SHARD_LEADER)
     async def acquire_lease(self, context_id: str, lease_id: str, seq: int) -> LeaseView:
-        """Acquire or refresh the lease to answer after message `seq`. The returned status is `lost`
-        if another worker is already answering. Raises `RateLimited` above `LEASES_MAX`."""
+        """Give an app's worker the right to answer message `seq`, for as long as it renews the
+        lease. The returned status is `lost` if another worker is already answering.
+
+        Raises `RateLimited` if the context already has `LEASES_MAX` answers in progress.
+        """
         live = await self._find(context_id, lease_id)
         if (lease := live.leases.get(lease_id)) is not None and lease.status != "lost":
             lease.idle_ticks, lease.seq = 0, seq
@@ -100,9 +107,13 @@ class Leases(Operations):
 
     @read(On.SHARD_LEADER)
     async def renew_lease(self, context_id: str, lease_id: str, known: Renewal) -> LeaseView:
-        """Renew a lease, and wait up to `known.wait_s` for its state to differ from `known`. An
-        unknown lease is accepted, because an earlier leader may have granted it."""
+        """Record that an app is still writing its answer, and return the state of its lease.
+
+        This is a long poll. It waits up to `known.wait_s` for news that the app does not have in
+        `known`, for example that the user has stopped the answer, or that a second tab is watching.
+        """
         live = await self._find(context_id, lease_id)
+        # An unknown lease is accepted, because an earlier leader may have granted it.
         lease = live.leases.get(lease_id) or _add(live, lease_id)
         if lease.status != "lost":
             lease.idle_ticks, lease.seq = 0, max(lease.seq, known.seq)
@@ -117,9 +128,12 @@ class Leases(Operations):
     async def release_lease(
         self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
     ) -> None:
-        """Release a lease, so that another worker can take over at once. `seq` is the turn's newest
-        message. `ending` says why the answer was interrupted, and is stored unless it has already
-        ended."""
+        """Record that a worker has stopped writing an answer, so that another can take over at
+        once.
+
+        `seq` is the newest message of the exchange that the worker was handling. If the answer was
+        interrupted, `ending` is the reason to store in the history.
+        """
         live = await self._find(context_id, lease_id)
         lease = live.leases.get(lease_id) or _add(live, lease_id)
         if lease.status != "lost":  # Otherwise another worker may be at the same message.
@@ -128,8 +142,8 @@ class Leases(Operations):
 
     @write(On.SHARD_LEADER)
     async def stop_answers(self, context_id: str, seq: int | None) -> int:
-        """Stop the unfinished answer at `seq`, or all of them if `seq` is None. Returns their
-        number, once their messages are closed."""
+        """Stop the streaming answer `seq`, or all of the context's answers if `seq` is None. Waits
+        until they are saved as finished, and returns how many were stopped."""
         live = await self._find(context_id, None)
         seqs = [each for each in live.drafts if seq in (None, each)]
         writers = {live.drafts[each].lease_id for each in seqs}
@@ -148,7 +162,8 @@ class Leases(Operations):
         return len(stopped)
 
     async def keep_expiring(self, spawn: Spawn) -> None:
-        """End the answers whose leases expire, until cancelled."""
+        """Check every second for apps that have stopped renewing their leases, and end their
+        unfinished answers. Runs until cancelled."""
         while True:
             await asyncio.sleep(TICK_S)
             for live, lease_id in self._tick():
@@ -171,14 +186,15 @@ class Leases(Operations):
         return expired
 
     def _tenure(self, replica: Replica) -> int:
-        """The number of ticks for which this node has granted the leases of a shard."""
+        """Return for how many seconds this node has managed a shard's leases as its leader in the
+        current Raft term, or 0 if it is not the leader."""
         term, ticks = self._tenures.get(replica.shard, (0, 0))
         return ticks if replica.leads and term == replica.group.term else 0
 
     async def _find(self, context_id: str, lease_id: str | None) -> LiveContext:
-        """Return a context's leases and unfinished answers. Skips the read barrier if the lease is
-        already known, which keeps renewals cheap."""
+        """Return the in-memory state of a context's unfinished answers and their leases."""
         live = self.answers.contexts.get(context_id)
+        # Renewals are frequent, so a known lease is served without a linearizable read.
         if live and lease_id in live.leases and live.replica is self.shards.replica_for(context_id):
             return live
         replica, context = await find_context(self.shards, context_id)
@@ -189,9 +205,13 @@ class Leases(Operations):
         return live
 
     async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
-        """Return whether it is certain that no earlier leader's lease for this question is still
-        held. The first worker claims an idempotency key, so a new question never has to wait after
-        an election."""
+        """Return whether a worker may start answering a question for which this leader knows no
+        lease.
+
+        Leases exist only in memory, so an earlier leader may have granted one. The first worker for
+        each question therefore stores an idempotency key, and may start at once. Any other worker
+        must wait until the earlier leader's leases have expired.
+        """
         # The patch changes nothing: it removes a field that never existed. Clients make the same
         # request while the cluster has no leases.
         claim = PatchMetadata({f"lease {lease_id}": None}, key=f"lease-{_turn_of(lease_id)}")
@@ -223,8 +243,8 @@ class Leases(Operations):
                 del live.drafts[seq]
 
     async def _end(self, live: LiveContext, lease_id: str, ending: Interruption | None) -> None:
-        """End a lease's answer, and then release the lease. This order lets the next worker see how
-        the answer ended."""
+        """Save the answer written under a lease as ended, and then release the lease. In this
+        order, a worker that takes over the question can see how the previous answer ended."""
         lease = live.leases.setdefault(lease_id, Lease())
         for _ in range(ATTEMPTS_MAX):
             with suppress(VersionConflict):
@@ -240,8 +260,9 @@ class Leases(Operations):
 
 
 def _revoke_replaced(live: LiveContext, new_id: str) -> None:
-    """Revoke the leases that a new lease supersedes: those for the same message, and those whose
-    message is no longer on the active branch."""
+    """Stop the answers in progress that the new lease `new_id` makes obsolete, as when a user
+    regenerates an answer or edits a question. These are the answers to the same message, or to a
+    message that has left the active branch."""
     branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
     for lease_id, lease in live.leases.items():
         is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new

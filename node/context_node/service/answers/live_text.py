@@ -19,7 +19,8 @@ WATCH_S = 2
 """The timeout of a long poll to the leader for an answer's new text."""
 
 RETRY_S = 0.25
-"""Pause after a call that has failed, as it does during an election."""
+"""The pause before asking the leader again for an answer's new text after a failure, for example
+during an election."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -35,9 +36,11 @@ class LiveText(Operations):
     async def show_piece(
         self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
     ) -> None:
-        """Send an answer's unsaved text to its subscribers. With `may_store`, the node saves the
-        text if it has to end the answer itself. Raises `TooLarge` if the message would exceed its
-        limit."""
+        """Send subscribers the text that a streaming answer has gained since its last save. With
+        `may_store`, the node may also save that text if the app fails to finish the answer.
+
+        Raises `TooLarge` if the message would exceed `message_bytes_max`.
+        """
         live = self._with_draft(context_id, piece.seq)
         draft = live.drafts[piece.seq]
         if draft.size_bytes + len(piece.text.encode()) > message_bytes_max:

@@ -77,8 +77,9 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 logger = logging.getLogger("contextstore.service")
 
 FORWARDED_BYTES_MAX = 32 << 20
-"""The largest window that an append returns in a cluster: half of the maximum frame between nodes.
-A response that did not fit into a frame would hide that the append has succeeded."""
+"""The maximum size of the window that an append returns in a cluster: half of the size limit for a
+response between nodes. An oversized response would be lost, and the client would not learn that its
+append has succeeded."""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
@@ -92,11 +93,12 @@ class Stepped(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Retry:
-    """The state kept between the attempts of an append. An attempt fails with `Stale` if the
-    context has changed since its command was prepared, or if the command lacks a tool call."""
+    """What an append remembers between its attempts. Another attempt is needed if a concurrent
+    write has changed the context, or if a new tool result belongs to a call that must first be
+    loaded from the history."""
 
     count: int = 0
-    """The number of attempts that have failed with `Stale`."""
+    """How many attempts at this append have been rejected so far."""
     calls: Sequence[str] = ()
     """The ids of tool calls that the new messages answer, but that are not in the window. The next
     attempt loads them from the history."""
@@ -116,8 +118,8 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """Checks a context's new messages, from the given seq on, for sources that were already erased.
-    This is `MessageErasures.check_derived`."""
+    """Erases newly appended messages that were made from an already erased message. Takes the
+    context id and the first new seq. See `MessageErasures.check_derived`."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -153,11 +155,11 @@ class Appends(Operations):
     async def window_for(
         self, context_id: str, settings: CallSettings, read: ReadWindow, may_write: bool
     ) -> WindowJson | None:
-        """Return the window for the caller's settings. Applying new settings is a write, so without
-        `may_write` this returns None if they differ from the context's.
+        """Apply the settings sent with a read, such as a model or a budget, and return the window.
+        Returns None if that would change the context's settings and `may_write` is false.
 
-        Raises `SettingsNeeded` for an unknown settings hash, and the errors of
-        `WindowReads.window`.
+        Raises `SettingsNeeded` if the client sent only a hash of its settings and the hash is
+        unknown. Also raises the errors of `WindowReads.window`.
         """
         async with self.settings.lock(context_id):
             replica, context = await find_context(self.shards, context_id)
@@ -180,8 +182,9 @@ class Appends(Operations):
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
     ) -> WindowJson:
-        """Read the window right after a write, and check that the caller's settings still apply. No
-        read barrier is needed: the replica has applied that write and all earlier ones (H5)."""
+        """Read the window right after a write by the same request. Raises `Unavailable` if the
+        context no longer has the request's `settings`."""
+        # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
         window = await self.windows.read_on(replica, context_id, read)
         if settings is not None and not self.settings.are_in_force(
             replica, context_id, settings, read
@@ -219,8 +222,8 @@ class Appends(Operations):
     async def _append(
         self, replica: Replica, context_id: str, request: Append, read: ReadWindow | None = None
     ) -> Appended:
-        """Apply the request's settings, and append its messages. `read` is the window read that
-        will follow, whose model can affect the budget."""
+        """Apply the request's settings, and append its messages. If the request also asks for the
+        window, pass that as `read`: the model named there can change the token budget."""
         # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
         call = request.settings
@@ -248,10 +251,10 @@ class Appends(Operations):
         if_version: int | None,
         starts: Sequence[int],
     ) -> Appended:
-        """Append a batch in which a new branch begins at each index in `starts`.
+        """Append messages that form several branches, such as an imported chat with edited
+        questions. `starts` holds the index of each message that begins a new branch.
 
-        Each branch needs the window at its parent, so it is a separate command, and the batch is
-        not atomic.
+        Each branch is a separate Raft command, so a failure may leave only some of them appended.
         """
         first = replace(request, messages=request.messages[: starts[0]], recall=False)
         total = await self._append_branch(replica, context_id, first, if_version)
@@ -280,9 +283,12 @@ class Appends(Operations):
     async def _append_branch(
         self, replica: Replica, context_id: str, request: Append, if_version: int | None = None
     ) -> Appended:
-        """Append a linear run of messages as one command, retrying if the context changes while
-        the command is prepared. `if_version` replaces the request's own, because applying its
-        settings may have advanced the version."""
+        """Append consecutive messages as one Raft command, retrying if a concurrent write
+        interferes.
+
+        `if_version` is the version that the context must have. It is used instead of
+        `request.if_version`, because storing the request's settings may have advanced the version.
+        """
         attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
         return await self.proposer.repeat(context_id, attempt)
 
@@ -320,8 +326,9 @@ class Appends(Operations):
         if_version: int | None,
         retry: Retry,
     ) -> AppendMessages:
-        """Build an append's command with everything that replicas cannot compute while applying
-        it: token counts, the window of another branch, and candidates for recall."""
+        """Build the Raft command for an append. The leader does the slow work here, so that
+        replicas need not: it counts tokens, loads another branch's window if needed, and searches
+        for old messages that are relevant to the new question."""
         create = None
         if request.create:
             create = defaults_for(request.model, self.defaults, request.model_family)
@@ -372,9 +379,9 @@ class Appends(Operations):
     async def _find_config(
         self, replica: Replica, context_id: str, create: Defaults | None
     ) -> Config:
-        """Return the context's configuration, or the one it would get if created with the defaults
-        `create`. For a new context, also count its policy's instructions and tools with its
-        tokenizer."""
+        """Return the configuration under which to append to a context. If the context does not
+        exist yet, return the configuration that it will get from the defaults in `create`, or raise
+        `ContextNotFound` if `create` is None."""
         context = replica.machine.contexts.get(context_id) or replica.context(context_id)
         if context is None and create is None:
             # "Not found" must be linearizable too.
@@ -386,14 +393,16 @@ class Appends(Operations):
             raise not_found(context_id)
         command = PutConfig(context_id, 0, self.rules, create)
         config = first_config(command, replica.machine.policies)
+        # The new context may be the first in its shard to use this policy with this tokenizer.
         await count_policy(replica, config.policy.ref, config.tokenizer, self.now_ms())
         return config
 
     async def _with_parent(
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
-        """Add the parent of the new messages to the command. If that switches branches, also add
-        the window of the parent's branch."""
+        """Record in an append command which earlier message the new messages follow. If that is not
+        the end of the active branch, as after an edit, also attach the window as it was at that
+        message."""
         await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
         context = replica.context(command.context_id)
@@ -433,8 +442,12 @@ class Appends(Operations):
         return None
 
     async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
-        """Propose the command, adding any old tool calls that the previous attempt lacked. Updates
-        `retry` before it raises `Stale`."""
+        """Propose an append to Raft, and return its result.
+
+        If a new tool result belongs to a call that has left the window, this raises `Stale` and
+        notes the call's id in `retry`. The next attempt then loads the call from the history and
+        attaches it.
+        """
         if retry.calls and (context := replica.context(command.context_id)) is not None:
             command, meta = _with_window_basis(command, context), context.meta
             parent = command.parent
@@ -451,8 +464,9 @@ class Appends(Operations):
 
 
 def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessages:
-    """Make the command fail with `Stale` if the window is rewritten before it is applied. Call this
-    before reading old messages for the command. Its existing preconditions are kept."""
+    """Add a precondition to an append command: it is rejected with `Stale` if the window is
+    compacted or otherwise rewritten from now on. Call this before loading old messages into the
+    command, since such a change could make them outdated."""
     assert command.basis is not None
     if command.basis.epoch is not None:
         return command
@@ -463,8 +477,9 @@ def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessa
 
 
 def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
-    """Return the indexes at which a batch starts a new branch, because a message's parent is not
-    the preceding message. Raises `InvalidRequest` if a parent does not precede its child."""
+    """Return the indexes of the messages that start a new branch of the chat, because their
+    `parent` is not the preceding message in the list. Raises `InvalidRequest` if a parent does not
+    precede its child."""
     starts = []
     for position, (before, message) in enumerate(pairwise(messages), 1):
         if message.parent is None or message.parent == before.seq:
@@ -479,8 +494,9 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
 
 
 def _branch_request(request: Append, start: int, end: int, last_seq: int) -> Append:
-    """Build the request that appends one branch of a batch, its messages [start, end), to a history
-    that ends at `last_seq`."""
+    """Build a separate append request for `request.messages[start:end]`. A chat with several
+    branches is imported with one such request for each branch. `last_seq` is the context's newest
+    seq so far."""
     first = request.messages[start]
     parent = first.parent or 0
     if first.seq is not None:
@@ -498,8 +514,9 @@ def _branch_request(request: Append, start: int, end: int, last_seq: int) -> App
 
 
 def _may_name_parent(request: Append, context: Context | None) -> bool:
-    """Return whether the messages may belong on another branch: they name a parent, or answer a
-    window from before the last branch switch."""
+    """Return whether new messages might follow an earlier message instead of the end of the active
+    branch. That is possible if the request names a parent or a message to replace, or if the user
+    switched branches while the model was answering."""
     first = request.messages[0]
     if request.parent is not None or request.replaces is not None or first.parent is not None:
         return True

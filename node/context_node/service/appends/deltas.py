@@ -1,7 +1,9 @@
-"""Supports clients of 0.2, which save a streaming message by sending only its new text (a delta).
+"""Supports clients of release 0.2, which save a streaming message by sending only its new text (a
+delta). Newer clients use `service.answers` instead.
 
-The leader builds the complete message and appends that. So this release never proposes
-`GrowMessage`, and the next can stop applying it. Newer clients use live text (`service.answers`).
+The leader adds the text to the stored message, and saves the result with an ordinary append. So
+this release never writes the old `GrowMessage` command to the log, and the next release can drop
+it.
 """
 
 from collections.abc import Sequence
@@ -69,8 +71,8 @@ class Deltas(Operations):
 
 
 def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
-    """Apply a delta to a stored message, and validate the result like a newly appended message.
-    Raises an `ApiError`."""
+    """Return a stored streaming message with the new text in `delta` added. Raises an `ApiError` if
+    the result is invalid or too large."""
     if sum([len(change.text) for change in delta.changes]) > delta.message_bytes_max:
         raise _too_large("message", delta.message_bytes_max)
     try:
@@ -96,8 +98,9 @@ def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
 
 
 def _changed(stored: dict[str, Any], delta: Delta) -> tuple[Any, Any, Any]:
-    """Return a message's parts, metadata and source after applying a delta. The delta's paths refer
-    to the format in which the client sent the message."""
+    """Add the new text in `delta` to a stored message, and return the message's new `parts`,
+    `metadata` and `source` fields. The JSON paths in `delta` refer to the message as the client
+    sent it, for example in OpenAI's format."""
     source = stored.get("source")
     original = {"parts": stored["parts"], "metadata": stored["metadata"]}
     if source is not None:

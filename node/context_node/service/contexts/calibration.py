@@ -15,25 +15,27 @@ from context_windows.tokens.vocabularies import ESTIMATES
 from context_windows.window.items import Item
 
 USAGE_TOLERANCE_MIN = 50
-"""A provider's count is ignored if it is within this many tokens, or 2 %, of the expected count. So
-most usage reports cost no write."""
+"""The store's token count for a window is corrected only if the provider's count differs by more
+than this many tokens, and by more than 2 %. This avoids a write after most model calls."""
 
 SUM_RATIO_MIN = 1.7
-"""The ratio of billed tokens to window tokens from which a report may be the sum of several model
-calls. It is below 2 because the store's count may be too high."""
+"""If a provider bills at least this many times the window's tokens, it may have added up several
+model calls. Two calls would give about 2; the lower value allows for the store counting too
+high."""
 
 BILLED_RATIO_MIN = 0.6
-"""Usage below this share of the window's tokens is ignored: the model cannot have read all of
-it."""
+"""If a provider bills less than this share of the window's tokens, the model cannot have been sent
+the whole window. Such a figure is not used to correct the store's token count."""
 
 
 def reported_extra(
     context: Context, billed: int, used: int, new: Sequence[PartInfo] = ()
 ) -> int | None:
-    """Return the token correction for a window that the store counted as `used` and the provider as
-    `billed`. Returns None if the correction is already known or is implausible.
+    """Return how many tokens to add to the store's own count of a window to match the provider's.
+    The store expected `used` input tokens, and the provider has reported `billed`. Returns None if
+    the stored correction is close enough, or if `billed` is implausible.
 
-    `new` holds the parts of the last turn that are not in the window yet.
+    `new` holds the parts of any messages that are being appended along with the report.
     """
     extra = calibration(context.meta) + billed - used
     tolerance = max(USAGE_TOLERANCE_MIN, billed // 50)
@@ -50,8 +52,12 @@ def reported_extra(
 def answered_extra(
     context: Context, given: Sequence[NewMessage], prepared: Sequence[PreparedMessage]
 ) -> int | None:
-    """Return the token correction implied by the usage attached to an appended answer, or None. The
-    model is assumed to have read the window and the new messages before that answer."""
+    """Return how many tokens to add to the store's own count of a window, judging by the provider's
+    `usage` in an answer that is being appended. Returns None if there is nothing to correct, or if
+    the two counts are not comparable.
+
+    The model is assumed to have read the window and the new messages before its answer.
+    """
     meta, window, last = context.meta, context.window, given[-1]
     model, writer = meta.config.model, last.usage.model if last.usage else ""
     is_named = model and writer not in ("", meta.config.alias)
@@ -100,7 +106,7 @@ def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]
 
 
 def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
-    """Yield the parts of the messages after the last answered user message, newest message
+    """Yield the parts of the latest answer, including its tool calls and results, newest message
     first."""
     is_answered = False
     for item in newest_first:

@@ -21,11 +21,11 @@ CONTEXTS_AT_ONCE = 50
 
 @dataclass(kw_only=True, eq=False)
 class ClockResets(Operations):
-    """The operation that moves future timestamps back to the present. See
-    `state.shard.clock_resets`."""
+    """The operation that repairs a shard after a node's clock ran ahead, by moving timestamps from
+    the future back to the present. See `state.shard.clock_resets`."""
 
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Allows one scan at a time on this node, because a scan holds many records in memory."""
+    """Lets this node scan only one shard at a time for future timestamps, to limit memory use."""
 
     def check_shard(self, shard: int) -> None:
         """Raises `Unprocessable` unless the cluster has this shard."""

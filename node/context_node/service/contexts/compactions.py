@@ -66,11 +66,12 @@ REPLAYED_MAX = 10_000
 """How many of a conversation's newest messages a policy preview replays at most."""
 
 REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
-"""The maximum total size of the messages in a policy preview. The response may contain them
-twice."""
+"""The most bytes of messages that are replayed to preview a policy. It is half of a window's limit,
+because the response may hold two windows: for the current settings and for the new ones."""
 
 REPLAY_S = 20.0
-"""The timeout of a policy preview. Thousands of tool results without a call would take minutes."""
+"""The time limit for replaying a conversation to preview a policy. Unusual chats, such as one with
+thousands of unmatched tool results, would otherwise take minutes."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -81,13 +82,14 @@ class Compactions(Operations):
     loader: WindowLoader
     preparer: MessagePreparer
     _replays: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
-    """Allows one preview at a time, because each occupies a core and holds all its messages in
-    memory."""
+    """Allows one policy preview at a time, because replaying a chat occupies a core and holds all
+    its messages in memory."""
 
     @write(On.SHARD_LEADER)
     async def compact(self, context_id: str, request: Compact) -> Rewritten:
-        """Replace the window, or a range of it, by the request's messages, or rebuild it from the
-        history."""
+        """Compact a window as the client asks: replace some or all of its messages with the
+        client's own, such as a summary. With `request.rebuild`, rebuild the window from the history
+        instead."""
 
         async def attempt() -> Rewritten:
             replica, command = await self._rewrite_command(context_id, request)
@@ -169,11 +171,12 @@ class Compactions(Operations):
 
     @read(On.SHARD_LEADER)
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
-        """Replay a conversation under both its current settings and the requested ones, without
-        writing. Raises `Overloaded` after `REPLAY_S`.
+        """Show what new settings would do to a chat's window, by replaying the chat under both the
+        current and the new settings. Writes nothing. Raises `Overloaded` after `REPLAY_S`.
 
-        If the request brings its own messages, `context_id` only selects a shard, and the
-        comparison is with the settings of a new context.
+        The request may bring sample messages to replay instead of a stored chat. The new settings
+        are then compared with the defaults, and `context_id` only selects the shard that does the
+        work.
         """
         try:
             async with asyncio.timeout(REPLAY_S), self._replays:
@@ -223,8 +226,8 @@ class Compactions(Operations):
         return PolicyPreview(min(messages, default=1), max(messages, default=0), *trials)
 
     async def _newest(self, replica: Replica, context: Context) -> dict[int, NewMessage]:
-        """Return the newest messages of the active branch, keyed by seq, in the form of an
-        append."""
+        """Load a chat's newest messages, keyed by seq, as `NewMessage` objects that a policy
+        preview can replay."""
         pinned = pinned_seqs(context.window_extents())
         rows: list[StoredMessage] = []
         end, size = context.meta.head_seq + 1, 0
@@ -243,8 +246,9 @@ class Compactions(Operations):
 def _check_replaced_files(
     context: Context, request: Compact, replacement: Sequence[PreparedMessage]
 ) -> None:
-    """Raise `Unprocessable` if a summary includes a large file that none of the messages it
-    replaces has. Only messages in the history keep a file stored."""
+    """Raise `Unprocessable` if a client's summary attaches a large file that is in none of the
+    summarized messages. A file is kept only while a message in the history refers to it, and
+    summaries are not part of the history."""
     first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
     for file in (file for message in replacement for file in message.files):
         held = context.files.get(file.digest)

@@ -1,10 +1,11 @@
-"""Applies a context's settings: its own from a PUT, and overrides sent with an append or a read.
+"""Changes a context's settings, such as its model, budget and policy. A PUT sets them, and an
+append or a read may override them.
 
     async with settings.lock(context_id):
         if_version = await settings.apply(replica, context_id, call, if_version=if_version)
         ...    # append, and read the window
 
-A context stores one window. The command that changes its settings also installs the matching window
+A context stores only one window, so the command that changes the settings also replaces the window
 (W12). Requests that change settings or rely on them hold a lock on the leader, so each gets the
 window for its own settings.
 """
@@ -171,11 +172,12 @@ class ContextSettings:
         if_version: int | None = None,
         may_create: bool = False,
     ) -> int | None:
-        """Apply the settings sent with a request, and bring old messages back into the window if
-        they now fit.
+        """Store the settings sent with an append or a read, and rebuild the window for them if
+        necessary.
 
-        Returns `if_version`, advanced past this write if it matched before. Raises `SettingsNeeded`
-        if the request has only a hash of its settings, and the context's hash differs.
+        Storing them may advance the context's version, so this returns the `if_version`
+        precondition to use for the rest of the request. Raises `SettingsNeeded` if the client sent
+        only a hash of its settings, and the context has a different hash.
         """
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_settings(context):
@@ -249,8 +251,9 @@ class ContextSettings:
         own: Preamble,
         replaces_counts: bool,
     ) -> PutConfig:
-        """Add a rebuilt window to the command if the new settings need one, or else new token
-        counts if those change. If the archive is unreadable, the current window stays.
+        """Add to a settings command what the window needs under the new settings: a rebuild from
+        the history (say, for a larger budget), or just new token counts. The rebuild is skipped if
+        it needs the archive and the archive is down.
 
         `own` is the context's new instructions and tools. With `replaces_counts`, token counts that
         clients supplied are replaced too.
@@ -307,8 +310,9 @@ def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> P
 
 
 def _check_room_for_default(config: Config, preamble: Preamble) -> None:
-    """Raise `Unprocessable` if the instructions and tools under a new default policy fill the whole
-    budget. The usual error would puzzle a caller who has changed nothing."""
+    """Raise `Unprocessable` if the cluster's default policy has changed, and the instructions and
+    tools now fill a context's whole token budget. The error names that policy, because the caller
+    has changed nothing and would not know the cause."""
     if (
         config.follows_default
         and config.policy.ref
@@ -330,8 +334,9 @@ def settings_needed() -> SettingsNeeded:
 
 
 def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
-    """Return whether the request's settings hash matches the context's, and the model of `read`
-    needs no larger budget."""
+    """Return whether the hash that a client sent for its settings shows that the context already
+    has them. Returns False if the budget must still be raised for a larger model named in
+    `read`."""
     meta = context.meta
     if not call.hash or call.hash != meta.settings_hash:
         return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
@@ -339,8 +344,8 @@ def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> 
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
-    """Extend a settings hash with the model of `read`, for when that model overrides the one in the
-    settings."""
+    """Return the client's settings hash with the model named in `read` appended. The context stores
+    this value when it adopts that model instead of the one in the client's settings."""
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 
 
@@ -351,10 +356,11 @@ def _model_budget(read: ReadWindow | None) -> int:
 
 
 def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
-    """Adjust a request's settings to the model that will get the window.
+    """Adjust the settings sent with a request, so that the token budget suits the model that will
+    get the window.
 
-    A read for a larger model gets that model's budget, unless a budget was set explicitly. The
-    context's explicit budget is lowered if the request names a model that cannot take it.
+    If no budget was set explicitly and `read` names a larger model, the settings switch to that
+    model. If the context's explicit budget is too large for the request's model, it is lowered.
     """
     own = context and (context.meta.overridden or context.meta.config)
     if request.token_budget is not None:
@@ -372,8 +378,8 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
 
 
 async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | None = None) -> bool:
-    """Return whether the window needs compaction. Any `recounts` are first applied in place, so
-    pass a copy."""
+    """Return whether the window is large enough to need compaction. If `recounts` gives new token
+    counts, they are first written into `window`, so pass a copy."""
 
     def check() -> bool:
         if recounts:

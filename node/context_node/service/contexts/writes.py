@@ -1,9 +1,8 @@
-"""Writes to contexts, except appends: turns a validated request into a command for the log, and
-returns its result.
+"""Handles the writes to a context other than appends, such as deleting it or pinning a message.
 
-Token counts, digests and times are computed here, before the proposal, so that applying needs only
-the log (W5). Everything is validated before it is proposed (S1). The result comes from
-applying, never from an earlier read.
+Each request is validated (S1), and then proposed as a command in the Raft log. Token counts,
+digests and times go into the command, so that a replica needs nothing but the log to apply it (W5).
+The response reports what the command did when it was applied.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -105,8 +104,9 @@ class Writes(Operations):
         return StoredContext(is_created, find_view(replica, context_id, has_preamble=True))
 
     def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
-        """Return a context manager for a write that may delete or hide content. On exit, it waits
-        until other contexts no longer quote that content."""
+        """Return a context manager to put around a write that may delete or hide messages. The
+        user's other chats may quote those messages in their windows, so on exit it waits until such
+        quotes are removed."""
         return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
 
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
@@ -133,10 +133,12 @@ class Writes(Operations):
     async def patch_message_metadata(
         self, context_id: str, seq: int, request: PatchMetadata
     ) -> bytes:
-        """Merge a patch into the metadata of a message (RFC 7396). Returns all of it, as JSON.
+        """Merge a patch into a message's metadata (RFC 7396), and return the resulting metadata as
+        JSON.
 
-        Raises `MessageNotFound`, `TooLarge`, `ContextTombstoned`, and `ArchiveUnavailable` for a
-        trimmed message."""
+        Raises `MessageNotFound`, `TooLarge` and `ContextTombstoned`. Raises `ArchiveUnavailable` if
+        the message is only in the archive and cannot be read.
+        """
         replica, context = await find_context(self.shards, context_id)
         check_seq(context.meta, seq)
         rows = await self.loader.histories.read(replica, context, [(seq, seq)], bytes_max=1)
@@ -160,8 +162,9 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def report_usage(self, context_id: str, request: Usage) -> ContextView:
-        """Correct the context's token counts from a provider's usage report. Writes nothing if the
-        report matches what is known, or is implausible for a single model call."""
+        """Correct the window's token count with the input tokens that a provider has billed. Writes
+        nothing if the counts already agree, or if the provider's is implausible for a single model
+        call."""
         replica, context = await find_context(self.shards, context_id)
         used = request.used_tokens
         if used is None:
@@ -208,8 +211,8 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
-        """Pin or unpin a message. Pinning brings it back into the window if necessary, with its
-        matching tool calls and results."""
+        """Pin a message so that it stays in the window, or unpin it. Pinning a message that has
+        already left the window brings it back, with its matching tool calls and results."""
         return await self.proposer.repeat(context_id, lambda: self._pin(context_id, seq, pinned))
 
     async def _pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
@@ -227,8 +230,12 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def switch_branch(self, context_id: str, request: ChooseBranch) -> ContextView:
-        """Make another branch the active one. Raises `MessageNotFound`, `ContextTombstoned`,
-        `VersionConflict` for `if_version` and `if_seq`, and `ArchiveUnavailable`."""
+        """Choose the branch on which a chat continues, for example to go back to an answer from
+        before a regeneration.
+
+        Raises `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `VersionConflict`
+        if `if_version` or `if_seq` does not match.
+        """
         return await self.proposer.repeat(context_id, lambda: self._switch(context_id, request))
 
     async def _switch(self, context_id: str, request: ChooseBranch) -> ContextView:
@@ -254,9 +261,11 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def hide(self, context_id: str, seq: int, hidden: bool) -> Rewritten:
-        """Hide a message and the results of its calls from the model, or show them again. Raises
-        `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `Unprocessable` above
-        `RANGES_MAX`."""
+        """Hide a message and the results of its tool calls from the model, or show them again.
+
+        Raises `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `Unprocessable` if
+        the context has too many separate ranges of hidden messages (`RANGES_MAX`).
+        """
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:
             meta = context.meta
@@ -276,9 +285,12 @@ class Writes(Operations):
     async def clear(
         self, context_id: str, through: MessageName | None, key: str | None = None
     ) -> Rewritten:
-        """Hide all messages up to `through` (by default the newest) from the model, except the
-        leading system messages. Later messages that were cleared become visible again, so 0 undoes
-        a clear. Raises the same errors as `hide`."""
+        """Give the model a fresh start: hide all messages up to `through` (by default the newest),
+        except the leading system messages.
+
+        Each call replaces the previous call's cut-off, so `through=0` shows the messages again.
+        Raises the same errors as `hide`.
+        """
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:
             meta = context.meta
@@ -339,7 +351,8 @@ def _chosen_seq(replica: Replica, context: Context, request: ChooseBranch) -> in
 
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
-"""Crockford's base 32 in lower case. Its text sorts like the numbers."""
+"""The digits of generated context ids: Crockford's base 32, in lower case. They are in ASCII order,
+so ids sort like the numbers that they encode."""
 
 
 def _base32(number: int, length: int) -> str:

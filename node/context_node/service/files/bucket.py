@@ -15,12 +15,13 @@ PROBE_S = 20.0
 
 PROBE_TIMEOUT_S = 15.0
 PROBE_PATH = "probe"
-"""No object has this name or prefix, so a probe transfers nothing."""
+"""The path that the object storage's health check lists and reads. Nothing is stored there, so the
+check transfers no data."""
 
 
 def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
-    """Open the object storage. Each file of `credentials_dir` that is named like a cloud's
-    environment variable replaces that variable. Raises `BackupRefused`."""
+    """Open the object storage at `url`. Files in `credentials_dir`, such as `AWS_ACCESS_KEY_ID`,
+    override the environment variables of the same names. Raises `BackupRefused`."""
     if credentials_dir is None:
         return open_destination(url, os.environ)
     try:
@@ -42,8 +43,8 @@ def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
 
 
 class BucketWatch:
-    """Probes the object storage, and reports the result in `health`. Probes only list and read, so
-    the callback `write_error` supplies any current failure of writes."""
+    """Checks regularly that the object storage works, and reports the result in `health`. The
+    checks only read, so failed writes are learned from the callback `write_error`."""
 
     def __init__(
         self,
@@ -59,7 +60,8 @@ class BucketWatch:
         self._is_outdated = credentials_dir is not None
 
     async def run(self) -> None:
-        """Probe at intervals and after each change of the credentials, until cancelled."""
+        """Check the object storage every `PROBE_S` and whenever its credentials change, until
+        cancelled."""
         loop = asyncio.get_running_loop()
         probe_at_s, probe_error, last = 0.0, None, None
         while True:

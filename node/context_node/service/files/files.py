@@ -65,7 +65,8 @@ from context_windows.window.items import FileRef
 logger = logging.getLogger("contextstore.files")
 
 UNSTORED_BYTES_MAX = 4 << 20
-"""An upload waits for a flush when its shard has more unflushed bytes than this."""
+"""A file upload pauses when its shard holds more than this many bytes of changes in memory, until
+they are written to the database."""
 
 SENT_BYTES = 4 * CHUNK_BYTES
 """How many bytes of an upload are sent to the leader in one call."""
@@ -80,7 +81,8 @@ AHEAD_FILES_MAX = 4
 latency."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
-"""The most base64 to send to a compaction webhook. Above this, it gets references to the files."""
+"""The most bytes of attached files, in base64, that are sent to a webhook along with the messages
+to summarize. If the files are larger, the webhook gets only references to them."""
 
 CORRUPT_FILES_MAX = 10_000
 """The most corrupt files that a node remembers. Beyond this, it forgets the oldest."""
@@ -92,7 +94,8 @@ _Piece = bytes | tuple[str, Stub]
 
 @dataclass(kw_only=True, eq=False)
 class Files(Operations):
-    """The operations on files. A digest is a SHA-256 of 32 bytes."""
+    """The operations that upload and read the files attached to messages. A file is identified by
+    its digest: the 32-byte SHA-256 of its content."""
 
     bucket: Destination | None
     upload_bytes_per_second: int
@@ -187,8 +190,8 @@ class Files(Operations):
     async def leader_file_piece(
         self, context_id: str, digest: bytes, start: int, size: int
     ) -> bytes:
-        """Read part of a file on the leader, so that it learns of corruption that a follower has
-        found."""
+        """Read part of a file on the shard's leader. A follower calls this when it finds the file
+        corrupt, because the leader keeps the list of files that need repair."""
         return await self._piece(context_id, digest, start, size)
 
     async def _piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
@@ -206,8 +209,8 @@ class Files(Operations):
         raise file_not_found(digest)
 
     async def read_span(self, replica: Replica, span: Span) -> bytes | None:
-        """Read a byte range of a file, or return None if the file is gone. If it is corrupt, a
-        leader records and logs that once before raising `Unavailable`."""
+        """Read a byte range of a file, or return None if the file is gone. Raises `Unavailable` if
+        the bytes are corrupt; a leader then also logs the file and adds it to `corrupt`."""
         try:
             return await read_content(replica, self.bucket, span)
         except Unavailable as error:
@@ -359,8 +362,9 @@ class Files(Operations):
 
     @read(On.SHARD_REPLICA)
     async def cancel_forks(self, shard: int, source_ids: list[str]) -> None:
-        """Abort any forks of these contexts that are still being copied into the shard, so that
-        they start over."""
+        """Abort the forks (copies) of the contexts `source_ids` that are still being written to
+        this shard. They then start over, and so do not keep text that was just erased from their
+        source."""
         replica = self.shards.replica(shard)
         await replica.read_barrier()
         for name, load in list(replica.machine.uploads.items()):

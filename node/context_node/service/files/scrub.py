@@ -37,11 +37,12 @@ class FileScrub:
     options: ScrubOptions
     random_bytes: Callable[[int], bytes]
     _due_s: dict[int, float] = field(default_factory=dict)
-    """By shard, the time of its next scrub on this node."""
+    """For each shard, when this node will next check its files for corruption."""
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def run(self) -> None:
-        """Scrub each shard that this node leads once in an interval, until cancelled."""
+        """Check the files of each shard that this node leads for corruption, once every
+        `options.interval_s`, until cancelled."""
         loop, interval_s = asyncio.get_running_loop(), self.options.interval_s
         while interval_s and self.files.bucket is not None:
             await asyncio.sleep(min(FIRST_AFTER_S, interval_s))
@@ -75,14 +76,16 @@ class FileScrub:
             await self.recheck()
 
     async def recheck(self) -> None:
-        """Forget the corrupt files that were repaired or removed, or whose shard has left."""
+        """Read the files listed as corrupt again. Drop from the list those that were repaired or
+        deleted, or whose shard is no longer on this node."""
         for (shard, digest), span in list(self.files.corrupt.items()):
             replica = self.shards.held(shard)
             if replica is None or await self._passes(replica, span):
                 self.files.corrupt.pop((shard, digest), None)
 
     async def _passes(self, replica: Replica, span: Span) -> bool:
-        """Whether the bytes are intact, or no longer needed. False if they cannot be read now."""
+        """Check a byte range of a stored file. Returns True if it is intact or the file was
+        deleted, and False if it is corrupt or cannot be read now."""
         async with self._turn:
             # A small file counts as a chunk, which also limits the rate of requests.
             await asyncio.sleep(max(span.stop - span.start, CHUNK_BYTES) / self.options.rate_bytes)

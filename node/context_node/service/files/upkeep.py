@@ -40,12 +40,14 @@ MOVE_INTERVAL_S = 1.0
 FAILURE_PAUSE_S = 10.0
 MOVES_PER_TURN = 16
 SHARDS_AT_ONCE = 3
-"""How many shards move files concurrently. Each holds one whole file in memory."""
+"""How many shards copy files to the object storage at the same time. Each holds one whole file in
+memory."""
 
 SECOND_SEARCH_S = 120.0
 SEARCH_INTERVAL_S = 3_600.0
-"""The interval between searches for orphaned objects. A new leader also searches at once, and again
-after `SECOND_SEARCH_S` to catch its predecessor's late uploads."""
+"""How often a shard's leader searches the object storage for objects that nothing refers to. A new
+leader searches at once, and again after `SECOND_SEARCH_S`, in case the previous leader was still
+uploading."""
 
 
 _NAME: Final = re.compile(r".*/(?P<digest>[0-9a-f]{64})-(?P<term>[0-9]+)-[0-9a-f]+\Z")
@@ -53,13 +55,13 @@ _NAME: Final = re.compile(r".*/(?P<digest>[0-9a-f]{64})-(?P<term>[0-9]+)-[0-9a-f
 
 
 class IdleUploads:
-    """Ends the uploads of requests that have died, for example with their node."""
+    """Cleans up unfinished uploads whose sender is gone, for example because its node crashed."""
 
     def __init__(self, shards: ShardDirectory, now_ms: Callable[[], int]) -> None:
         self._shards = shards
         self._now_ms = now_ms
         self._seen: dict[bytes, int] = {}
-        """By upload, the number of its chunks and parts at the last check."""
+        """How many pieces each upload had received at the last check, to detect stalled uploads."""
 
     async def run(self) -> None:
         while True:
@@ -81,14 +83,15 @@ class IdleUploads:
 
 @dataclass(slots=True)
 class _Led:
-    """The progress of moving files and deleting orphans in a shard that this node leads in
-    `term`."""
+    """A leader's progress, in one shard and Raft term, in moving files to the object storage and
+    deleting unused objects there."""
 
     term: int
     search_at_s: float = 0.0
     searches: int = 0
     moved_index: int = 0
-    """The log index at which the database last had no files left to move."""
+    """The Raft log index at which all of the shard's files were last found to be in the object
+    storage. There is no need to look again until the database has advanced."""
 
 
 @dataclass(eq=False)
@@ -102,7 +105,7 @@ class FileMover:
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
     error: BackupError | None = None
-    """How the object storage failed in the last round."""
+    """The object storage's error from the latest pass over the shards; None if it worked."""
     _led: dict[int, _Led] = field(default_factory=dict)
     _round: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -112,8 +115,8 @@ class FileMover:
             await asyncio.sleep(MOVE_INTERVAL_S if has_worked else FAILURE_PAUSE_S)
 
     async def round(self) -> bool:
-        """Move and delete a batch of files for each shard. Returns False if the object storage
-        failed."""
+        """For each shard, move a batch of files to the object storage, and delete the objects that
+        are no longer needed. Returns False if the object storage failed."""
         replicas = iter([one for one in self.shards.all() if one.shard != SYSTEM_SHARD])
         errors: list[BackupError] = []
 

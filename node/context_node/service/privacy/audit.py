@@ -1,5 +1,5 @@
-"""Records audited API calls in the system Raft group, and merges all groups' events into one
-list."""
+"""Writes and reads the audit trail. Its events are stored partly in the shards and partly in the
+cluster-wide Raft group, so a read merges them into one list."""
 
 import asyncio
 import logging
@@ -35,7 +35,8 @@ class AuditPosition(NamedTuple):
 
 
 class AuditPage(NamedTuple):
-    """Events, the newest first. `next` starts the next page; None at the end."""
+    """One page of audit events, newest first. `next` is the cursor for the next page, or None on
+    the last."""
 
     events: list[AuditEvent]
     next: AuditPosition | None

@@ -1,12 +1,13 @@
-"""Purges idle contexts and deletes expired idempotency keys, in the shards that this node leads.
+"""Purges the contexts that have been idle for longer than their retention period, and deletes
+expired idempotency keys.
 
-The leader only finds candidates, in its own database, which wakes no quiesced shard. The state
-machine decides, so a write that is earlier in the log keeps its context. Nothing is deleted before
-its time has passed on the clocks of a majority.
+Each shard's leader finds candidates in its own database, without any Raft traffic. Expiry is
+checked again when the purge is applied, so a context that was just written to survives. Nothing is
+deleted until the clocks of a majority of the nodes agree that it is due.
 
-Contexts with their own retention have an index. For the retention of the cluster or of a policy,
-the leader follows the index by last write with a cursor. So it reads a context once, when it has
-been idle for that long.
+Contexts with their own retention period are found through an index. For a period set on the cluster
+or on a policy, the leader walks through the contexts in order of their last write, and remembers
+how far it got.
 """
 
 import asyncio
@@ -61,10 +62,11 @@ class _Progress:
     key_ordinal: int = 0
     """The internal number of the context at which the scan of idempotency keys continues."""
     settings: object = None
-    """The retention settings under which `cursors` were recorded. When they change, the scans start
-    over."""
+    """The retention settings with which the scan for expired contexts began. When they change, the
+    scan starts over."""
     cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
-    """For each retention period in milliseconds, the last context that was checked."""
+    """How far the scan for expired contexts has got: for each retention period in milliseconds, the
+    last context that was checked."""
 
 
 @dataclass(eq=False)
@@ -153,8 +155,9 @@ class Expiry:
         return min(self.clock.now_ms(), self.clock.passed_ms())
 
     async def _watch(self, replica: Replica, is_used: bool) -> None:
-        """Write this node's time and the cluster's retention to the Raft log, at intervals and on a
-        change."""
+        """Write the current time and the cluster's default retention period to a shard's Raft log,
+        so that all replicas agree on what has expired. Does so every `WATCH_MS` and when the
+        default changes. `is_used` says whether any retention period is set."""
         state, now_ms = replica.machine.retention, self.clock.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS
         if is_due or state.default != self.default:

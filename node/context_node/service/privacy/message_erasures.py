@@ -1,4 +1,5 @@
-"""Erases a message and the messages derived from it, and finds the forks that still have a copy."""
+"""Erases a single message, and the messages that name it as their source, such as a fact remembered
+from it. Also lists the forks (copies of the chat) that may still contain the message."""
 
 import asyncio
 from collections.abc import Sequence
@@ -50,18 +51,21 @@ from context_node.storage.errors import StorageError
 from context_windows.window.items import Item
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0
-"""Maximum number of forks that an erasure lists, and maximum wait for the shards that have them."""
+"""After a message is erased, the response lists the forks of the chat that may still contain it.
+These are the most forks to list, and the timeout for finding them."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
-"""From this many stored past windows on, a message is erased from them in separate commands."""
+"""An erased message must also be removed from the context's stored past windows. If there are at
+least this many of them, that work is split over several Raft commands."""
 
 READ_BYTES = 1 << 20
-"""How many bytes of messages are read at a time when searching for derived messages."""
+"""How many bytes of history are read at a time when looking for messages that were made from an
+erased message."""
 
 
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
-    """The result of erasing a message: the new version, and the seqs of derived messages erased
-    with it."""
+    """The result of erasing a message: the context's new version, and the seqs of the messages that
+    were erased too because they were made from it."""
 
     version: int
     derived: list[int]
@@ -98,8 +102,9 @@ class MessageErasures(Operations):
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
     ) -> list[int]:
-        """On the leader: erase the messages of a context that name an erased one as their source.
-        Returns their seqs. Raises `ArchiveUnavailable`."""
+        """Erase the context's messages that were made from one of the `erased` messages, such as
+        facts remembered from them, and return their seqs. Call this on the shard's leader. Raises
+        `ArchiveUnavailable`."""
         found = set[int]()
         # An entry of a profile may be replaced in the meantime, and pass its sources on.
         while lost := [
@@ -113,9 +118,12 @@ class MessageErasures(Operations):
         return sorted(found)
 
     async def check_derived(self, context_id: str, first_seq: int) -> None:
-        """Erase any newly appended messages, from `first_seq` on, whose source was erased after the
-        app had read it. Runs on the leader. Errors are ignored: a source's shard that is down
-        cannot erase anything either."""
+        """Erase the messages from `first_seq` on that were made from an already erased message.
+
+        The leader calls this after an append, to close a race: an app reads a message, the user
+        erases it, and the app then appends something made from it.
+        """
+        # Errors are ignored: while the source's shard is down, nothing can be erased there either.
         with suppress(ApiError, TimeoutError):
             derived = await self._derived(context_id, first_seq)
             named = {at for _, sources in derived for at in sources}
@@ -137,8 +145,8 @@ class MessageErasures(Operations):
         return erased_seqs(context.meta.history.erasures)
 
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
-        """Return the seq and the sources of each message from `first_seq` on that was derived from
-        other messages."""
+        """Find the messages from `first_seq` on that say which other messages they were made from.
+        Returns the seq of each, with those sources."""
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):
             ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
@@ -154,13 +162,15 @@ class MessageErasures(Operations):
         return found
 
     async def find_forks(self, context_id: str, seq: int, prefix: str) -> tuple[list[str], bool]:
-        """List the forks under `prefix` that may still have a copy of an erased message, and return
-        whether the list is complete. Forks that are still being copied start over, without the
-        message."""
+        """Find the forks (copies) of a context that may still contain its erased message `seq`.
+        Returns their ids, limited to those that start with `prefix`, and whether the list is
+        complete."""
         request = ListContexts(prefix, "any", {FORKED_FROM: context_id}, limit=FORKS_MAX)
         try:
             async with asyncio.timeout(FORKS_WAIT_S):
                 shards = range(self.shards.count)
+                # Forks that are still being copied are not listed, so make them start over without
+                # the message.
                 await gather_all(self.files.cancel_forks(shard, [context_id]) for shard in shards)
                 forks, cursor = await self.lists.list_contexts(request)
         except (ApiError, StorageError, TimeoutError):
@@ -203,14 +213,15 @@ class MessageErasures(Operations):
     async def _archived_copies(
         self, replica: Replica, context: Context, scope: ErasureScope
     ) -> tuple[StoredMessage, ...]:
-        """Read the archived messages that may return to the window when an erasure removes their
-        summary. An unavailable archive is ignored, so that it cannot block an erasure."""
+        """Read the archived messages that an erasure may bring back into the window. Erasing a
+        message also removes any summary of it, and the other summarized messages then return."""
         meta = context.meta
         if not meta.archive.trimmed_seq or (on_branch := scope.on(meta.branch)) is None:
             return ()
         if not (ranges := returning_ranges(context, on_branch)):
             return ()
         found: dict[int, StoredMessage] = {}
+        # An archive that is down must not block an erasure.
         with suppress(ArchiveUnavailable):
             for wanted in (meta.visible().between(1, meta.history.prompt_seq), ranges):
                 trimmed = Branch(Branch(wanted).between(1, meta.archive.trimmed_seq))
@@ -221,8 +232,9 @@ class MessageErasures(Operations):
     async def _recounts(
         self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """Recount, for the current model, the old messages that an erasure will bring back into the
-        window. The leader finds them by trying the erasure on a copy of the context."""
+        """Count tokens, with the current model, for the old messages that return to the window when
+        message `seq` is erased. They return because a summary that covers the erased message is
+        removed."""
         if not context.meta.history.recounted_seq:
             return ()
         find = partial(_uncounted, context.id, seq, archived, replica.rules_in_force(self.rules))
@@ -234,8 +246,9 @@ class MessageErasures(Operations):
 def _uncounted(
     context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
-    """Return the items that an erasure would bring back into the window with outdated token
-    counts."""
+    """Try erasing message `seq` on a copy of the context. Return the old messages that come back
+    into the window in place of a removed summary, and whose token counts are from an earlier
+    model."""
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
     if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
@@ -247,12 +260,11 @@ def _uncounted(
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
-    """Erase a message from a context's past windows in batches, if they are too many for one
-    command. Returns the version from which the final command must continue, or 0.
-
-    The newest go first, because they refer to summaries in earlier ones. Batches overlap by one
-    window, because a restore's record takes its branch from the next record.
-    """
+    """Remove an erased message from a context's stored past windows, if there are too many for the
+    one Raft `command` that erases it. Returns the version up to which they are done, or 0 if
+    `command` can handle them all."""
+    # Go from newest to oldest, because windows refer to summaries that are stored with earlier
+    # ones.
     newest = last = context.meta.version
     while last >= LONG_VERSIONS or last < newest:
         rows = AppliedRows(replica.store, replica.machine.changes).rewrites(
@@ -263,6 +275,8 @@ async def _erase_past_windows(replica: Replica, context: Context, command: Erase
         accepted(await replica.propose(replace(command, last_version=last)))
         if len(rows) < REWRITES_MAX:
             return newest
+        # Batches overlap by one window, because a restore's record takes its branch from the next
+        # record.
         last = rows[0][0]
     return 0
 

@@ -1,8 +1,9 @@
-"""Finds and erases all of a user's contexts, selected by id prefix and metadata.
+"""Finds and erases all of a user's contexts, selected by id prefix and metadata, one page at a
+time.
 
-Matches are paged, shard by shard. The id of a user's profile (their remembered facts) does not
-identify the user. So a profile is also selected if all chats that share it match, and appears on
-the page of the first such chat.
+The facts remembered about a user are in a separate context, the profile, whose id does not identify
+the user. So a profile is found through its chats: it is included if all chats that use it are
+selected.
 """
 
 import asyncio
@@ -30,23 +31,25 @@ from context_node.state.shard.list_filter import ListFilter
 from context_node.state.shard.sharing import RecallScope, is_profile, named_scopes
 
 PAGE_CONTEXTS = 1_000
-"""Maximum number of matches in a page."""
+"""The most matching contexts in one page, when listing or erasing all of a user's data."""
 
 SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
 """The batch sizes for looking up user profiles, and for reading context records."""
 
 PURGES_AT_ONCE = 100
-"""The most purges that a node has in flight while erasing a user. Applying or flushing them all may
-happen without a break for other requests."""
+"""How many contexts a node purges at once when it erases a user. A larger batch would block other
+requests for too long."""
 
 
 class Selector(msgspec.Struct, frozen=True):
-    """The contexts whose id has `prefix` and whose metadata has these values."""
+    """A filter for the contexts to export or erase, usually one user's: their id must start with
+    `prefix`, and their metadata must have the given values."""
 
     prefix: str
     metadata: Mapping[str, str]
     profile_id: str = ""
-    """The id of the user's profile, which is selected even though it lacks `prefix`."""
+    """The id of the context that holds the facts remembered about the user. It is selected too,
+    although it does not start with `prefix`."""
 
     def filter(self) -> ListFilter:
         """Return a list filter that finds all matching contexts, and possibly others."""
@@ -74,12 +77,13 @@ class Selected(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PageStart(NamedTuple):
-    """A pagination cursor: the shard in which the page begins, and the id after which it does."""
+    """A pagination cursor: the next page begins in `shard`, after the context id `after`."""
 
     shard: int = 0
     after: str = ""
     has_kept_profiles: bool = False
-    """Whether an earlier page left out a user profile because unselected chats share it."""
+    """Whether an earlier page left out a profile (a user's remembered facts), because chats outside
+    the selection also use that profile."""
 
 
 FIRST_PAGE = PageStart()
@@ -92,8 +96,8 @@ class Selection:
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
-    """The ids of the user profiles that were left out because unselected chats share them. Set only
-    when selecting by prefix alone, which does not show whose profile it is."""
+    """The ids of the profiles (users' remembered facts) that were left out, because chats outside
+    the selection also use them. Empty when selecting by metadata."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -106,7 +110,8 @@ class Selections(Operations):
     _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
-        """Return one page of matching contexts, including the user profiles that only they use."""
+        """Return one page of the contexts that match `selector`. A user's profile of remembered
+        facts is included too, if all the chats that use it match."""
         page = await self._matches(selector, start)
         profiles, kept = await self._profiles(selector, page.contexts)
         page.contexts += profiles
@@ -173,8 +178,8 @@ class Selections(Operations):
     async def _profiles(
         self, selector: Selector, chats: Sequence[Selected]
     ) -> tuple[list[Selected], list[str]]:
-        """Find the user profiles of these chats. Returns the profiles to select with them, and the
-        ids of those that stay because unselected chats share them."""
+        """Find the profiles (users' remembered facts) that these chats use. Returns two lists: the
+        profiles that only selected chats use, and the ids of those that other chats use too."""
         profiles: dict[RecallScope, Selected] = {}
         for shard, ids in self._by_shard(one.id for one in chats).items():
             profiles.update(await self.profiles_of_chats(shard, selector, ids))
@@ -190,15 +195,16 @@ class Selections(Operations):
     async def profiles_of_chats(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[tuple[RecallScope, Selected]]:
-        """Return the user profiles that these chats' metadata points to, except those that the
-        selector matches directly. Every field is tried, because an app can keep a profile without
-        configuring recall."""
+        """Find the profiles (users' remembered facts) that belong to these chats, through metadata
+        such as a user id. Leaves out the profiles that `selector` already matches."""
         replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
         scopes: dict[str, RecallScope] = {}
         for number, context_id in enumerate(context_ids, 1):
             await pause(replica)
             row = replica.store.context_by_id(context_id)
             if row is not None and not is_profile(context_id):
+                # Try every metadata field, because an app can keep a profile without configuring
+                # recall.
                 named = named_scopes(self.tenants.of(context_id), read_meta(row.record).metadata)
                 scopes |= {scope.profile_id: scope for scope in named}
             if len(scopes) >= SCOPES_AT_ONCE or number == len(context_ids):
@@ -225,9 +231,9 @@ class Selections(Operations):
     async def _first_chats(
         self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
     ) -> dict[RecallScope, str]:
-        """For each scope, such as one user, return the id of its first chat that matches the
-        selector. If `is_selected` is false, find its first active chat that does not match. Scopes
-        without such a chat are left out."""
+        """For each group of chats in `scopes`, such as one user's, return the id of the first chat
+        that matches `selector`. With `is_selected=False`, return the first undeleted chat that does
+        not match. Groups without such a chat are left out."""
         found: dict[RecallScope, str] = {}
         for shard in range(self.shards.count):
             if left := [scope for scope in scopes if scope not in found]:
@@ -238,8 +244,9 @@ class Selections(Operations):
     async def first_chats_in_shard(
         self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
     ) -> list[tuple[RecallScope, str]]:
-        """For each scope, such as one user, find its first chat in this shard that matches the
-        selector, or that does not if `is_selected` is false."""
+        """For each group of chats in `scopes`, such as one user's, find the first chat in this
+        shard that matches `selector`. With `is_selected=False`, find the first undeleted chat that
+        does not match."""
         replica, found = await self._stored_replica(shard), []
         for scope in scopes:
             async with aclosing(chats_in_scope(replica, scope, self.tenants)) as chats:
@@ -260,8 +267,9 @@ class Selections(Operations):
     async def purge_in_shard(
         self, shard: int, contexts: list[tuple[str, int]], actor: Actor
     ) -> list[str]:
-        """Purge contexts of one shard, and return the ids of those that existed. Each id comes with
-        its incarnation number, so that a newer context with the same id is spared."""
+        """Permanently erase contexts of one shard, and return the ids of those that existed. Each
+        is given as (id, incarnation), where the number tells it apart from a later context that
+        reuses the id."""
         replica = self.shards.replica(shard)
         async with self.writes.withdrawals.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
@@ -299,7 +307,7 @@ class Selections(Operations):
 
 
 def _is_spelled(value: object, text: str) -> bool:
-    """Return whether a metadata value is written exactly as `text`. A list filter is looser: it
-    reads the id "0e12" as the number 0, which would be another user."""
+    """Return whether a metadata value, written as a string, is exactly `text`. Comparing them as
+    numbers could erase the wrong user: the id "0e12" would match the id 0."""
     is_number = type(value) in (int, float)
     return scalar_text(value) == (text.removesuffix(".0") if is_number else text)

@@ -1,10 +1,11 @@
-"""Stops a user's other chats from recalling messages that may contain a forgotten fact (H8).
+"""When a user asks to forget a fact, keeps their other chats from finding it again in the messages
+that it came from (H8).
 
     await withholdings.withhold(scope, [Source("chat-1", 12)])
 
-After this call, other chats cannot recall anything in `chat-1` up to the end of the turn of message
-12, and lose their existing quotes of it. Copies of these messages in forks are withheld too. The
-chat's own window and history do not change.
+After this call, other chats can no longer find or quote `chat-1` up to message 12 and the answer to
+it. Their existing quotes of it are removed. The same holds for copies of these messages in forks.
+The window and the history of `chat-1` itself do not change.
 """
 
 from collections import defaultdict
@@ -45,8 +46,8 @@ Origins = dict[str, Source | None]
 
 @dataclass(kw_only=True, eq=False)
 class Withholdings(Operations):
-    """The operations that stop other chats from recalling a chat's earlier messages. They are
-    idempotent, and also work during a restore."""
+    """The operations that hide a chat's earlier messages from the user's other chats, so that a
+    forgotten fact is not found there again. They are idempotent, and also work during a restore."""
 
     withdrawals: Withdrawals
     files: Files
@@ -54,8 +55,12 @@ class Withholdings(Operations):
     tenants: Tenants
 
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
-        """Stop other chats from recalling each source message, everything before it and the rest of
-        its turn, including copies in the scope's forks. Fails while any shard is unavailable."""
+        """Hide the messages that a forgotten fact came from, so that the user's other chats cannot
+        find it again.
+
+        Each chat in `sources` is hidden from its start through the named message and its answer. So
+        are the copies of those messages in forks. Fails while any shard is unavailable.
+        """
         own = [at for at in sources if self.tenants.of(at.context_id) == scope.tenant]
         due = {at.context_id: at.seq for at in latest_sources(own)}
         done: dict[str, int] = {}
@@ -70,17 +75,21 @@ class Withholdings(Operations):
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
     async def withhold_turns(self, seqs: Mapping[str, int]) -> None:
-        """Stop other chats from recalling each context in `seqs`, up to the end of the given
-        message's turn. Forks are not affected."""
+        """Hide the beginnings of chats from the user's other chats. `seqs` maps each context id to
+        the last message to hide; the answer to that message is hidden too. Copies in forks are not
+        affected."""
         by_shard: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for context_id, seq in seqs.items():
             by_shard[shard_for(context_id, self.shards.count)][context_id] = seq
         await gather_all(self.withhold_in_shard(*each) for each in by_shard.items())
 
     async def withhold_restored(self, replica: Replica, context_id: str, seq: int) -> None:
-        """If a restored message is a fact in a user's profile, stop other chats from recalling its
-        sources. Call this before a restore erases the message again, because the fact may have been
-        forgotten after the backup."""
+        """Hide the messages that a remembered fact came from, after a restore has brought the
+        erased fact back. Otherwise the user's other chats could find it there.
+
+        The fact is message `seq` of a user's profile; for other contexts this does nothing. Call it
+        before erasing that message again.
+        """
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
             for _, body in await self.histories.read(replica, context, [(seq, seq)], bytes_max=1):
@@ -88,8 +97,8 @@ class Withholdings(Operations):
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:
-        """Stop other chats from recalling this shard's contexts in `seqs`, up to the end of the
-        given message's turn."""
+        """Hide the beginnings of chats in one shard from the user's other chats. `seqs` maps each
+        context id to the last message to hide; the answer to that message is hidden too."""
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
         if replica.level() < SINCE[WithholdMessages]:
             raise Unprocessable(
@@ -106,11 +115,12 @@ class Withholdings(Operations):
                         accepted(await replica.propose(command))
 
     async def _command(self, replica: Replica, context: Context, seq: int) -> WithholdMessages:
-        """Build the command that blocks recall up to the end of message `seq`'s turn. Scans all
-        later messages, because a regenerated answer can be anywhere among them."""
+        """Build the command that hides a chat from the user's other chats, up to message `seq` and
+        all answers to it."""
         last_seq, tree = context.meta.last_seq, context.meta.tree
         through_seq = min(seq, last_seq + 1)
         try:
+            # Scan all later messages, because a regenerated answer can be anywhere among them.
             for first in range(seq + 1, last_seq + 1, ROWS_PER_QUERY):
                 ranges = [(first, min(last_seq, first + ROWS_PER_QUERY - 1))]
                 for row in await self.histories.stored_messages(replica, context, ranges):
@@ -124,7 +134,8 @@ class Withholdings(Operations):
 
     @read(On.SHARD_REPLICA)
     async def origins_in_shard(self, shard: int, scope: RecallScope) -> Origins:
-        """Return where each of the scope's chats in this shard was forked from, if anywhere."""
+        """For each chat in this shard that belongs to `scope`, such as one user, return the context
+        and message that it was forked from, or None if it is not a fork."""
         chats = chats_in_scope(await stored_replica(self.shards, shard), scope, self.tenants)
         return {context_id: _origin(meta.metadata) async for context_id, meta in chats}
 
@@ -138,8 +149,9 @@ def _origin(metadata: bytes) -> Source | None:
 
 
 def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
-    """Follow fork relations in both directions to find other contexts with copies of the `withheld`
-    messages. Returns the seq of the last copy in each."""
+    """Find the other chats that contain the same messages as those in `withheld`, because one chat
+    was forked from the other. Both `withheld` and the result map a context id to the last seq to
+    hide from the user's other chats."""
     related: defaultdict[str, list[Source]] = defaultdict(list)
     for fork_id, origin in origins.items():
         if origin is not None:

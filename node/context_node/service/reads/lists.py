@@ -33,19 +33,20 @@ from context_node.storage.errors import StorageError
 CURSOR_CHARS_MAX = 1024
 
 PAGE_BYTES_MAX, WHOLE_PAGE = 2 << 20, 200
-"""A page ends early, at a multiple of `WHOLE_PAGE` contexts, once its metadata and policies exceed
-`PAGE_BYTES_MAX`."""
+"""Limits on a page in a list of contexts. The page's size is checked after every `WHOLE_PAGE`
+contexts, and it ends early if their metadata and policies exceed `PAGE_BYTES_MAX`."""
 
 VIEWS_PER_STEP = 8
-"""How many contexts are read from a shard in one call. It is small because the first batch is read
-before any memory is reserved."""
+"""How many contexts a listing fetches from a shard in one call. It is small because the page's
+memory use can be estimated, and reserved, only after the first call."""
 
 NODE_TIMEOUT_S = 0.5
-"""How long to wait for another node's storage totals. A write under a storage limit may be delayed
-this long."""
+"""How long to wait for another node to report how much data it stores. Checking a tenant's storage
+limit can delay a write by this long."""
 
 ShardTotals = dict[int, tuple[int, list[Totals]]]
-"""By shard: the applied index of a replica, and its totals for each prefix."""
+"""Maps a shard to its counts of contexts, messages and bytes under each id prefix, together with
+the Raft log index at which they were read."""
 
 
 class ShardList(msgspec.Struct, frozen=True, array_like=True):
@@ -60,12 +61,13 @@ class Lists(Operations):
     """The operations that list contexts, or sum their sizes."""
 
     _known_totals: dict[str, dict[int, tuple[int, Totals]]] = field(default_factory=dict)
-    """The latest known storage totals for each prefix and shard, with the log index they were read
-    at."""
+    """The last known counts of contexts, messages and bytes, by id prefix and shard, with the log
+    index at which they were read. They stand in for a shard that does not respond."""
 
     async def list_contexts(self, request: ListContexts) -> ContextPage:
-        """One page of the contexts of all shards, with all acknowledged writes (H5). Raises
-        `InvalidRequest` for a cursor of another list."""
+        """Return one page of the matching contexts from all shards, reflecting every acknowledged
+        write (H5). Raises `InvalidRequest` if the cursor comes from a query with other filters or
+        another order."""
         asked = ShardList(request, _decode_cursor(request))
         indexes = await self.read_indexes()
         found: list[tuple[Position, int]] = []
@@ -114,9 +116,9 @@ class Lists(Operations):
     async def list_positions(
         self, shard: int, index: int, asked: ShardList, before: Position | None
     ) -> list[Position]:
-        """Return the sort keys of a shard's first matches, one more than a page holds, once it has
-        applied log `index`. Keys from `before` on are skipped, because other shards already fill
-        the page."""
+        """Return the sort keys of a shard's first `limit + 1` contexts that match a list request.
+        Waits until the replica has applied log `index`. Stops at the key `before`, where other
+        shards' results already fill the page."""
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request)
         return await find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
@@ -149,8 +151,9 @@ class Lists(Operations):
         """Sum the contexts, messages and bytes under each id prefix, including all acknowledged
         writes.
 
-        If a shard's leader does not respond, this node's replica or the last known totals are used.
-        So one failed shard does not stop writes to the others.
+        If a shard's leader does not respond, older figures are used for that shard. Writes are
+        checked against storage limits with these sums, so failing here would block writes to
+        healthy shards.
         """
         others = [] if self.router is None else self.router.other_leaders()
         found = await asyncio.gather(*(self._ask_for_totals(node, prefixes) for node in others))
@@ -201,13 +204,13 @@ def _steps(found: list[tuple[Position, int]]) -> Iterator[tuple[int, list[str]]]
 
 
 def _encode_cursor(request: ListContexts, last: Position) -> str:
-    """The cursor of the page after the position `last`."""
+    """Encode the pagination cursor for the page that follows the sort key `last`."""
     return urlsafe_b64encode(msgspec.msgpack.encode((_hash(request), *last))).decode().rstrip("=")
 
 
 def _decode_cursor(request: ListContexts) -> Position | None:
-    """The last position before the requested page; None for the first page. Raises
-    `InvalidRequest` if the cursor is damaged or belongs to another query."""
+    """Decode a list request's cursor into the last sort key of the previous page, or None for the
+    first page. Raises `InvalidRequest` if the cursor is damaged or belongs to another query."""
     if request.cursor is None:
         return None
     text = request.cursor

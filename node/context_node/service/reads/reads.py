@@ -28,8 +28,8 @@ PAGE_BYTES_MAX = 8 << 20
 """Size of messages at which a page ends early. A page has at least one message."""
 
 PAGE_SIBLINGS_MAX = 100_000
-"""A page also ends early when its lists of sibling messages exceed this many seqs. They grow
-quadratically, because each message lists all that share its parent."""
+"""A page of messages lists each message's alternatives, such as regenerated answers. The page ends
+early if these lists together exceed this many seqs, because n alternatives take n² entries."""
 
 EXPORT_BYTES = 1 << 20
 """Size at which a chunk of an export ends."""
@@ -37,8 +37,12 @@ EXPORT_BYTES = 1 << 20
 
 @dataclass(kw_only=True, eq=False)
 class Reads(Operations):
-    """The read operations on contexts. Each raises `ContextNotFound` for an unknown context. Reads
-    are linearizable, unless `local` gives a minimum version that is good enough."""
+    """The operations that read a context or its messages. Each raises `ContextNotFound` for an
+    unknown context.
+
+    A read sees every acknowledged write. If its `local` argument is given, it may instead see any
+    version of the context from that number on.
+    """
 
     histories: HistoryReader
     answers: LiveAnswers
@@ -80,8 +84,9 @@ class Reads(Operations):
     async def page_at_leader(
         self, context_id: str, from_seq: int, limit: int, version: int
     ) -> Page:
-        """A page of all branches, for the response to the append that made `version`. It needs
-        no read barrier, because the leader has just applied that append."""
+        """Read back messages that were just appended, for the append's response. `version` is the
+        context's version after the append. This runs on the leader, which is sure to have them
+        already."""
         return await self.page(context_id, from_seq, limit, False, version, "all")
 
     @read(On.SHARD_REPLICA)
@@ -152,7 +157,8 @@ class Reads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
-        """The seq of the message with this client id. Raises `MessageNotFound`."""
+        """Return the seq of the message to which the client gave the id `message_id`. Raises
+        `MessageNotFound`."""
         replica, context = await find_context(self.shards, context_id, local)
         return find_seq(replica, context, message_id)
 
@@ -188,11 +194,13 @@ class Reads(Operations):
         has_all: bool,
         has_omitted: bool,
     ) -> tuple[list[bytes], int]:
-        """Return about `EXPORT_BYTES` of the messages [first, last], and the last seq that was
-        read. Raises `ContextNotFound` if the context was purged, even if its id was reused.
+        """Read the next chunk of an export: about `EXPORT_BYTES` of the messages [first, last].
+        Returns them with the last seq read. Raises `ContextNotFound` if the context was purged,
+        even if its id was reused.
 
-        Without `has_all`, only the branch that ends at `last` is read. `has_omitted` includes a
-        fork's placeholders for messages of other branches, which an import treats as erased.
+        Without `has_all`, only the branch that ends at `last` is read. A forked chat has
+        placeholders for the messages that it did not copy; they are exported only with
+        `has_omitted`.
         """
         replica, context = await find_context(self.shards, context_id)
         if context.meta.incarnation != incarnation:

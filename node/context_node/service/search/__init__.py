@@ -1,1 +1,2 @@
-"""Searches in histories, and the recall of old messages for a question."""
+"""Search in chat histories, and recall: finding old messages that are relevant to a new question,
+and quoting them in the window."""

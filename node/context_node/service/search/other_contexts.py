@@ -1,13 +1,14 @@
-"""Recalls messages from the other chats in a scope, such as all chats of one user.
+"""Finds messages in a user's other chats that are relevant to a new question, to quote them in the
+window. A group of chats that may quote each other is called a scope.
 
     found = await others.matches(asking, question)       # each shard names its best messages
     said = await others.messages(asking, wanted, question, chars_max)
 
-Invariant: a context is marked as shared before its text is read, so that a later erasure knows to
-remove its quotes.
+Invariant: a chat is flagged as shared before its text is read. The flag tells a later erasure to
+remove the quotes from the other chats.
 
-Shards without a reachable leader are skipped. A shard that has timed out is skipped until it
-responds to a probe, so that it delays no further append.
+An append waits for this search. So it skips shards without a reachable leader, and shards that have
+timed out until they respond again.
 """
 
 import asyncio
@@ -50,23 +51,26 @@ from context_windows.window.ranges import merged
 PROBE_S = 1.0
 
 SHARD_RESULTS, MATCHES_MAX = 16, 200
-"""The number of results requested from each shard, and the number of best matches overall whose
-neighbouring messages are scored too."""
+"""Limits on searching a user's other chats: how many results each shard is asked for, and how many
+of the best matches are kept overall."""
 
 READ_BYTES_MAX = 4 << 20
-"""The most bytes of messages that a shard reads for one recall."""
+"""The most bytes of messages that a shard reads to supply excerpts for one question in another
+chat."""
 
 LATE_SCOPES_MAX = 1_000
-"""A shard that has timed out for more scopes (such as users) than this is skipped for all of
-them."""
+"""When a search across a user's chats times out on a shard, that shard is skipped for that user
+until it responds again. Beyond this many such users, it is skipped for everyone."""
 
 MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
-"""A message is relevant if it matches at least `MATCH_SHARE_MIN` of the total weight of the
-question's `MATCH_TERMS_MAX` most important terms."""
+"""A message from another chat counts as relevant if it contains at least the share
+`MATCH_SHARE_MIN` of the question's words, weighted by rarity. The share is measured against the
+`MATCH_TERMS_MAX` weightiest words."""
 
 WORD_BYTES = 5
-"""Words shorter than this count less towards relevance. In most languages they are function words,
-and a few chats are too little text to learn that from frequencies."""
+"""Words with fewer bytes than this count less when matching a question to other chats. Short words
+are mostly ones like "the" or "of", and a user's few chats are too little text to detect that by
+frequency."""
 
 _GRAMMAR = frozenset(
     query_terms(
@@ -81,7 +85,7 @@ Result = TypeVar("Result")
 
 
 class Located(NamedTuple):
-    """A message of another context."""
+    """The address of a message that a search has found in another chat."""
 
     context_id: str
     incarnation: int
@@ -90,8 +94,8 @@ class Located(NamedTuple):
 
 @dataclass(slots=True)
 class Asking:
-    """The state of one recall across other chats: which chats to search, and whether any were
-    missed."""
+    """The state of one search through a user's other chats: which chats it may cover, and whether
+    it had to skip any."""
 
     peers: Peers
     is_partial: bool = False
@@ -100,17 +104,19 @@ class Asking:
 
 @dataclass(kw_only=True, eq=False)
 class OtherContexts(Operations):
-    """The operations that recall messages from other chats in the same scope, such as the same
-    user's."""
+    """The operations that find relevant messages in related chats, usually the same user's, so that
+    they can be quoted in this chat's window."""
 
     searches: Searches
     histories: HistoryReader
     tenants: Tenants
     wait_s: float
-    """How long a recall waits for each round of concurrent calls to the shards."""
+    """How long a search through a user's other chats waits for the shards at each step. Slower
+    shards are left out."""
     _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
-    """For each shard, the scopes for which it has timed out; None stands for all. They are tracked
-    separately, so that one user with many chats does not disable recall for others."""
+    """For each shard, the users (or other groups of chats) whose searches skip it after a timeout.
+    None stands for everyone. It is kept by user, so that one user's slow search does not affect the
+    others."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
         """Search the other chats for a question, and merge the matches of the shards that respond
@@ -130,18 +136,16 @@ class OtherContexts(Operations):
         return found[0] if found else None
 
     async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
-        """Search a context and the other chats that it may recall from, for a model's search tool.
-        Raises `ContextNotFound`.
-
-        The current question is ranked last, because the query repeats its words and the model sees
-        it anyway.
-        """
+        """Run a search that a model has requested with its search tool. It covers this chat and any
+        chats that share memory with it. Raises `ContextNotFound`."""
         if (peers := await self.searches.peers(context_id)) is None:
             hits = await self.searches.search(context_id, text, limit + 1, "visible")
         else:
             request = peers.search(text, limit + 1)
             hits = await self.searches.search_contexts(request, replace(peers, own_id=context_id))
         results = hits.results
+        # Rank the user's current question last: the query repeats its words, and the model sees it
+        # anyway.
         if any(hit.context_id == context_id and hit.role == "user" for hit in results[:-1]):
             question = context_id, await self.searches.newest_question(context_id)
             results = sorted(results, key=lambda hit: (hit.context_id, hit.seq) == question)
@@ -151,15 +155,15 @@ class OtherContexts(Operations):
         return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
-        """Mark contexts as shared before another context quotes them, so that their erasures remove
-        the quotes."""
+        """Flag these contexts as quoted by other chats in `scope`, before their text is used. The
+        flag tells a later erasure to remove the quotes too."""
         await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
     async def messages(
         self, asking: Asking, wanted: Iterable[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Read excerpts of the `wanted` messages from other chats, skipping any that may no longer
-        be shared."""
+        """Fetch excerpts of the `wanted` messages from other chats. Skips messages that were erased
+        or hidden since the search found them."""
         by_shard: defaultdict[int, list[Located]] = defaultdict(list)
         for source in wanted:
             by_shard[shard_for(source.context_id, self.shards.count)].append(source)
@@ -195,9 +199,9 @@ class OtherContexts(Operations):
         ask: Callable[[int], Awaitable[Result]],
         scope: RecallScope | None,
     ) -> list[Result]:
-        """Call `ask` for the shards concurrently, and return the results that arrive in time. Pass
-        `scope` if the work grows with its size, to skip shards that have already timed out for
-        it."""
+        """Call `ask` for the shards concurrently, and return the results that arrive within
+        `wait_s`. Skips unreachable shards, and those that recently timed out for `scope`, the group
+        of chats being searched."""
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
         async def ask_one(shard: int) -> list[Result]:
@@ -219,15 +223,18 @@ class OtherContexts(Operations):
     async def match_peers(
         self, shard: int, peers: Peers, question: str, terms: list[str]
     ) -> ShardMatches:
-        """Find a shard's best matches among the chats in `peers`. A stale result is harmless,
-        because `share_messages` reads their text after a read barrier."""
+        """Find the messages in one shard that best match a question, among the related chats that
+        `peers` describes."""
+        # An outdated result is harmless, because `share_messages` reads the text after a read
+        # barrier.
         replica, request = self.shards.replica(shard), peers.search(question, SHARD_RESULTS)
         replica.machine.check_serves()
         return await self.searches.matches_in(replica, request, terms, peers)
 
     @write(On.SHARD_LEADER)
     async def share_profile(self, shard: int, scope: RecallScope) -> list[ProfileEntry]:
-        """Mark a user's profile as shared, and return its facts."""
+        """Return the facts remembered about a user, for quoting in a chat. First flags the user's
+        profile as quoted, so that erasing a fact later also removes the quotes."""
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
         await self._mark(replica, scope.profile_id, scope)
@@ -238,16 +245,17 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def mark_context(self, context_id: str, scope: RecallScope) -> None:
-        """Record that other chats in `scope` may quote this context, so that its erasures remove
-        the quotes."""
+        """Flag a context as quoted by other chats in `scope`, such as the same user's. The flag
+        tells a later erasure in this context to remove those quotes too."""
         await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
     async def share_messages(
         self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Mark the contexts of the `wanted` messages as shared, and return excerpts of the messages
-        that other chats may still see."""
+        """Return excerpts of the `wanted` messages for another chat to quote, skipping erased and
+        hidden ones. First flags their contexts as quoted, so that a later erasure also removes the
+        quotes."""
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)
         for source in wanted:
@@ -279,10 +287,11 @@ class OtherContexts(Operations):
     def _shared_seqs(
         self, replica: Replica, context: Context, peers: Peers, seqs: Iterable[int]
     ) -> list[int]:
-        """Filter `seqs` to the messages that other chats may quote. The context must be marked as
-        shared, so that a later erasure removes the quotes."""
+        """Return those `seqs` that other chats may quote: messages that are finished, and neither
+        hidden nor erased."""
         meta = context.meta
         shown = peers.shown(context.id, meta, self.tenants)
+        # Without the flag in `shared_in`, a later erasure would not remove the quotes.
         if shown is None or peers.scope not in meta.sharing.shared_in:
             return []
         left_out = {*erased_seqs(meta.history.erasures), *[each.seq for each in meta.opened]}
@@ -292,8 +301,8 @@ class OtherContexts(Operations):
 def source_scores(
     found: ShardMatches, question: str, weights: Mapping[str, float]
 ) -> dict[Located, float]:
-    """Score the matches from other chats, and their neighbouring messages, before any adjustment
-    for length."""
+    """Score the messages found in other chats by their relevance to `question`. Messages next to a
+    match get a share of its score."""
     scores = candidate_scores(found, query_terms(question), weights)
     by_context: defaultdict[tuple[str, int], dict[int, float]] = defaultdict(dict)
     for position, score in ranking.best(scores, MATCHES_MAX):

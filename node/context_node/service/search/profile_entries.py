@@ -1,4 +1,5 @@
-"""Reads the entries of a user's profile, which are the messages of a context of its own."""
+"""Reads a user's profile: the facts remembered about them. A profile is stored as a context, with
+one message for each fact."""
 
 import msgspec
 
@@ -12,8 +13,8 @@ from context_node.state.shard.erasures import erased_seqs
 from context_windows.window.ranges import merged, without
 
 READ_BYTES_MAX = 4 << 20
-"""The most bytes read from a user's profile. It gets this large only if an app appends to it
-directly."""
+"""The most bytes that are read from the context that holds a user's remembered facts. It is a
+safeguard against apps that append to that context directly, bypassing the usual size limit."""
 
 
 async def read_entries(

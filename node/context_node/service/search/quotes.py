@@ -1,5 +1,5 @@
-"""Turns recalled messages into quotes: plain text that is shortened to fit, with its token
-count."""
+"""Turns old messages that match a new question into short plain-text quotes for the window, and
+counts their tokens."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -23,14 +23,16 @@ from context_windows import formats, tokens
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
-"""The token budget for recall is divided by this to limit a single quote, so that one long message
-leaves room for others."""
+"""When old messages are quoted in a window, each may take at most 1/`QUOTE_DIVISOR` of the tokens
+for all quotes, so that one long message leaves room for others."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
-"""The lower and upper bounds for the token limit of a single quote."""
+"""An old message is shortened when it is quoted in a window. Its token limit depends on the budget,
+but stays within these bounds."""
 
 CHARS_PER_TOKEN_MAX = 6
-"""Text is cut to this many characters for each allowed token before its tokens are counted."""
+"""A generous estimate of the characters in a token. It is used to cut a long message roughly to
+size for quoting, before its tokens are counted exactly."""
 
 INLINE_BYTES_MAX = 64 << 10
 """The most bytes of messages that are turned into quotes on the event loop. More go to a thread."""
@@ -48,17 +50,18 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     words: int
     """The approximate number of words in the complete message."""
     source: str = ""
-    """The id of the message's context; empty if that is the context doing the recall."""
+    """The id of the other chat that the message comes from; empty if it is from the current
+    chat."""
 
 
 def read_said(
     rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
 ) -> list[Said]:
-    """Extract from each message the excerpt that best fits the question, skipping system messages
-    and those without text.
+    """Extract from each stored message the excerpt of about `chars_max` characters that best
+    matches `question`. Skips system messages and those without text.
 
-    If the messages are from another context, `source`, secrets are masked, and messages that
-    themselves quote others are skipped.
+    If the messages are from another chat, pass its id as `source`. Passwords and keys are then
+    masked, and messages that were made from other messages are skipped.
     """
     messages = [
         (seq, msgspec.json.decode(body))
@@ -85,7 +88,8 @@ def _speaker(message: dict[str, Any]) -> str:
 
 
 class Quoter:
-    """Builds the quotes that are recalled for one question, sized for a total of `block_tokens`."""
+    """Shortens and formats the old messages that match a question, to quote them in the window.
+    `block_tokens` is the token budget for all the quotes together."""
 
     def __init__(self, question: str, config: Config, block_tokens: int) -> None:
         self.question = question
@@ -97,8 +101,8 @@ class Quoter:
         """The most characters of a message that a quote can contain."""
 
     def frame_tokens(self, opening: str) -> int:
-        """Count the tokens of the text that surrounds the quotes, including the message's
-        overhead."""
+        """Count the fixed tokens of a message that quotes old messages: its `opening` text, its
+        closing text, and the overhead of any message."""
         part = {"type": "text", "text": opening + CLOSING}
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count

@@ -1,10 +1,11 @@
-"""Searches the history for messages related to a new question, before its append is proposed.
+"""Recall: when a user's question is appended, finds relevant old messages to quote in the window.
 
     command = await recaller.with_candidates(replica, command, request)
 
-The state machine chooses among these candidates, and inserts them into the window as one message,
-called a block (`state/apply/recalls.py`). Invariant: a search that fails or times out never fails
-the append. See docs/design/search.md.
+The leader searches first, and attaches the best matches to the append's Raft command. Applying the
+command picks those that fit, and inserts them as one message (`state/apply/recalls.py`).
+
+Invariant: a search that fails or times out never fails the append. See docs/design/search.md.
 """
 
 import asyncio
@@ -53,39 +54,46 @@ from context_windows.window.ranges import merged
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""For each recall mode, the default share of the window's room for earlier messages and identifiers
-that recalled text may take. It is small for `auto`, which is meant to save cost."""
+"""How much of the window's room for history may go to quotes of relevant old messages by default,
+for each value of a policy's `recall.when`. The share is small for `auto`, which is meant to save
+cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
-"""The minimum default share of the window for recalled text if the policy keeps notes. Notes
-displace older turns, so there is more to recall."""
+"""The smallest default share of the window for quotes of relevant old messages, if the policy also
+keeps notes on removed messages. The notes take room from the conversation, so more of it has to be
+found by search."""
 
 DEFAULT_TOKENS_MAX = 6_000
-"""The upper limit of the default token budget for recall. Further matches are weak, and recalled
-text is billed without a cache discount."""
+"""The most tokens of old messages that are quoted for one question, unless the policy sets a limit.
+More would add only weak matches, which the provider bills without a cache discount."""
 
 RATIO, LARGE_RATIO = 1.5, 1.0
 LARGE_BUDGET = 8_000
-"""The token budget from which `auto` recalls more readily: a match must then beat the window's best
-by the factor `LARGE_RATIO` instead of `RATIO`. A large window has a fair match for most questions,
-and recall adds relatively little to its cost."""
+"""The token budget from which old messages are quoted in the window more readily.
+
+In the `auto` mode, an old message must match the question `RATIO` times as well as anything in the
+window. From this budget on, the lower `LARGE_RATIO` applies: a large window has a fair match for
+most questions, and quotes add little to its cost.
+"""
 
 MESSAGES_PER_READ = 32
 MESSAGES_MAX = 2_000
 READ_BYTES_MAX = 16 << 20
-"""The most bytes of messages that a recall reads to build its quotes."""
+"""The most bytes of old messages that are read to pick excerpts for a question."""
 
 SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
-"""The most messages that a recall reads from other chats, and the tokens assumed for each when
-deciding how many to read."""
+"""Limits on quoting a user's other chats: the most messages to fetch for one question, and the
+assumed tokens of a short quote, from which the number that could fit is estimated."""
 
 SHARED_ATTEMPTS = 2
-"""After this many attempts have failed with `Stale`, an append stops recalling from other chats."""
+"""An append searches the user's other chats only in this many attempts. If concurrent writes force
+more retries, it goes ahead without that search."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """The inputs of one recall: the question, the limits, and what the window already contains."""
+    """The inputs of a search for old messages to quote in the window: the user's question, the
+    token limits, and what the window already contains."""
 
     question: str
     branch: Branch
@@ -94,14 +102,14 @@ class _Search:
     tokens_max: int
     ratio: float
     free_tokens: int
-    """The tokens left for recalled text before a compaction is needed; negative if the append may
-    remove messages from the window anyway."""
+    """How many tokens of quotes the window can take before it needs compaction. Negative if the
+    append may push messages out of the window even without quotes."""
     has_profile: bool
 
 
 class RecallCounts:
-    """Recall metrics: the number of questions for each outcome, and the total of recalled
-    tokens."""
+    """Metrics on quoting old messages for new questions: how often that was done or skipped, by
+    reason, and how many tokens were quoted."""
 
     def __init__(self) -> None:
         self.outcomes = dict.fromkeys(("recalled", *get_args(Skipped)), 0)
@@ -114,8 +122,8 @@ class RecallCounts:
 
 @dataclass(eq=False)
 class Recaller:
-    """Finds old messages to recall for a new question. `timeout_s` limits each search with its
-    reads."""
+    """Finds old messages that are relevant to a new question, so that they can be quoted in the
+    window. `timeout_s` limits the time for one question."""
 
     searcher: Searcher
     others: OtherContexts
@@ -127,8 +135,9 @@ class Recaller:
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """Add candidate quotes for its question to an append command, if recall is enabled.
-        `attempts` is the number of earlier attempts at this append."""
+        """If an append contains a user's question, search for relevant old messages and attach
+        excerpts of them to the `command`. Does so only if the policy or the request enables
+        `recall`. `attempts` is the number of earlier attempts at this append."""
         context = replica.context(command.context_id)
         if context is None:
             return command
@@ -184,8 +193,9 @@ class Recaller:
         *,
         needs_profile: bool,
     ) -> Candidates:
-        """Collect the candidate quotes for `search`, if given, and the user's profile if it is
-        needed."""
+        """Collect the text that may be added to the window for a new question: excerpts of the old
+        messages that `search` finds, and with `needs_profile`, the facts remembered about the
+        user."""
         shared = asking and Shared(asking.peers.scope, replica.applied_index)
         if asking and shared and needs_profile:
             entries = await self.others.profile(asking)
@@ -271,8 +281,8 @@ class Recaller:
         ranked: Sequence[int],
         tokens_min: int,
     ) -> list[Quote]:
-        """Quote the messages in `ranked`, best first, until the quotes total at least `tokens_min`
-        tokens."""
+        """Read the search matches whose seqs are in `ranked`, best first, and turn them into
+        excerpts for the window. Stops once the excerpts total `tokens_min` tokens."""
 
         def make(rows: Sequence[BodyRow]) -> list[Quote]:
             said = read_said(rows, quoter.question, quoter.chars_max)

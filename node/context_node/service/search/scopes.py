@@ -1,7 +1,7 @@
-"""Decides which other contexts a context may recall from.
+"""Decides which other chats a chat may search and quote.
 
-A scope is the set of contexts with the same value in one metadata field, such as a user id.
-Invariant: a scope never spans tenants (S6), whatever the metadata says and whichever API key is
+These are the chats in its scope: those with the same value in one metadata field, such as a user
+id. Invariant: a scope never spans tenants (S6), whatever the metadata says and whichever API key is
 used.
 """
 
@@ -24,18 +24,21 @@ CHATS_PER_SLICE = 50
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
-    """The other chats that a context may recall from: the active contexts in its scope, such as one
-    user's.
+    """A filter for the other chats that a chat may search and quote, usually those of the same
+    user.
 
-    The context itself, the one it was forked from, and the forks of both are excluded. They hold
-    copies of its messages, including those that it has hidden or erased.
+    It excludes deleted chats, and the chat's relatives by forking: its source, its forks, and its
+    source's other forks. Those hold copies of its messages, including any that it has hidden or
+    erased.
     """
 
     scope: RecallScope
     origins: frozenset[str] = frozenset()
-    """The ids of the recalling context and of the context that it was forked from."""
+    """The ids of the chat that is searching and of the chat that it was forked from. These chats
+    and their forks are left out of the search."""
     own_id: str = ""
-    """The id of the recalling context, if the search should include it too."""
+    """The id of the chat that is searching, if its own messages should be searched too; otherwise
+    empty."""
 
     def has(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> bool:
         return (
@@ -46,22 +49,23 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def shown(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> Branch | None:
-        """Return the messages of a context that may be recalled, or None if the whole context is
-        excluded."""
+        """Return the seqs of a context's messages that this search across chats may see, or None if
+        it may not see the context at all."""
         if not self.has(context_id, meta, tenants):
             return None
         return meta.visible() if context_id == self.own_id else meta.shared()
 
     def search(self, text: str, limit: int) -> SearchContexts:
-        """Build a search request for the whole scope. Its results must still be filtered with
-        `shown`."""
+        """Build a request to search all chats of the same user (or other scope) for `text`. The
+        request alone also covers excluded chats and hidden messages, so filter with `shown`."""
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)
 
 
 def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) -> Peers | None:
-    """Describe the other chats that a context may recall from. Returns None if its policy has no
-    recall scope, or its metadata puts it in none."""
+    """Return a filter for the other chats that a context may search and quote. The policy names a
+    metadata field that they must share, such as a user id. Returns None if it names none, if the
+    context lacks that field, or if its memory is turned off."""
     meta, settings = context.meta, recall_for(context.meta.config.policy, policies)
     key = None if settings is None else settings.scope
     if key is None or (value := scope_value(meta.metadata, key)) is None:
@@ -72,8 +76,8 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
 async def chats_in_scope(
     replica: Replica, scope: RecallScope, tenants: Tenants
 ) -> AsyncGenerator[tuple[str, ContextMeta], None]:
-    """The stored chats of a shard whose metadata names the scope, in the order of their ids. That
-    includes deleted chats, and those with `"memory": false`."""
+    """Yield a shard's chats that have the metadata value of `scope`, such as one user's id, ordered
+    by context id. Includes deleted chats, and those with `"memory": false`."""
     wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
     after = None
     while True:

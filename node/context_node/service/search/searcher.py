@@ -1,11 +1,11 @@
-"""Ranks the messages of one branch against a query, for search and for recall.
+"""Ranks the messages on one branch of a chat by how well they match a query.
 
     found = await searcher.scores(replica, context, "Where did we meet?", branch)
     found.scores    # {41: 7.2, 42: 5.8}
 
-A search sees every applied message, never reads the archive, and may be cancelled. Flushed messages
-are found in the shard's index. Unflushed ones are split into words for each search, so no flush is
-needed. Word frequencies come only from the searched histories, so no result depends on other data.
+Messages in the database are found through the shard's search index, and newer ones are scanned in
+memory. So a search never waits for a disk write or for the archive. It may be cancelled at any
+time. Word frequencies come only from the searched chats, so other chats cannot affect the result.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -40,13 +40,15 @@ ROWS_PER_WORD_MAX: Final = 10_000
 ROWS_PER_READ: Final = 1_000
 
 INLINE_BYTES_MAX: Final = 32 << 10
-"""Unflushed messages above this size are split into words in a thread."""
+"""A message that is not in the search index yet is split into words during the search. Above this
+size, that happens in a thread."""
 
 
 RECALL_CANDIDATES: Final = 1_000
 
 RESULT_CANDIDATES: Final = 100
-"""How many messages a search scores in full, chosen by the total weight of their matching words."""
+"""How many messages a search shortlists for exact scoring. They are chosen by a cheaper measure:
+the summed weights of the query words that they contain."""
 
 INLINE_MATCHES_MAX: Final = 30_000
 """The most word matches that are ranked on the event loop. More go to a thread."""
@@ -58,7 +60,8 @@ class Searched:
     def __init__(
         self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
     ) -> None:
-        """Capture a branch for searching. `tail` holds the context's unflushed messages."""
+        """Take a snapshot of a branch for searching. `ordinal` is the context's number in the
+        database, and `tail` holds its newest messages, which are only in memory so far."""
         self.ordinal = ordinal
         self.branch = branch
         self.messages = count_in(branch.ranges)
@@ -69,7 +72,7 @@ class Searched:
             (rowid(ordinal, first), rowid(ordinal, last))
             for first, last in branch.between(1, tail_from - 1)
         ]
-        """The ranges of search index rows that hold the branch's flushed messages."""
+        """The ranges of row ids in the search index that belong to the searched messages."""
 
     async def search_pending(self, found: WordMatches) -> None:
         for seq, body in reversed(self.pending):
@@ -108,7 +111,8 @@ if TYPE_CHECKING:
 
 
 class Matches(NamedTuple):
-    """Scores by seq, and the weights of the query's words by term."""
+    """The result of searching one chat: the score of each matching message by seq, and the weight
+    of each query word."""
 
     scores: dict[int, float]
     weights: dict[str, float]
@@ -133,11 +137,11 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """Score a branch's messages for recall, by how well they or their neighbours match `text`.
-        All scores are positive.
+        """Score a branch's messages by relevance to the question `text`, to choose which to quote
+        in the window. Messages next to a match get a score too. All scores are positive.
 
-        Waits at most `wait_s` for the embedding model. `others` adds the word frequencies of other
-        contexts, to make the scores comparable with theirs.
+        Waits at most `wait_s` for the embedding model. If other chats are searched too, pass their
+        word frequencies as `others`, so that the scores are comparable.
         """
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text)
@@ -153,8 +157,8 @@ class Searcher:
     async def matches(
         self, replica: Replica, context: Context, text: str, branch: Branch
     ) -> Matches:
-        """Score a branch's messages for a list of search results. Unlike recall, this leaves out
-        messages that are only next to a match."""
+        """Score the messages of a branch that match the query `text`, for a list of search
+        results."""
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text, is_typed=True)
         own, weights, coverage = await self._own_scores(
@@ -175,7 +179,8 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """The scores of the best `count` messages, without regard to their neighbours."""
+        """Score the `count` messages that best match the query's words, with BM25. If an embedding
+        model is configured, also add scores for similarity in meaning."""
         if not self.is_on:
             return Matches({}, {})
         found, counts = await match_words(replica, [searched], terms)

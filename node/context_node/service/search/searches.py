@@ -1,8 +1,8 @@
-"""Searches in one context, and in many contexts over all shards.
+"""Searches for messages in one context, or in many contexts over all shards.
 
-A search in many contexts takes two steps. Each shard counts the words in its part of them, and
-names its best messages. Their scores follow from the sum of these counts, so that they can be
-compared. Then only the results are read for their snippets.
+For many contexts, each shard first returns its best matches and how often each query word occurs.
+The matches are then scored with the summed frequencies, so that scores from different shards are
+comparable. Only the final results are read, to make their snippets.
 """
 
 import asyncio
@@ -81,12 +81,13 @@ COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
 shards. The newest contexts come first."""
 
 CANDIDATES_PER_RESULT, SPARE_CANDIDATES = 3, 7
-"""How many candidates a shard returns for each requested result, and how many spare ones at least.
-Its ranking is approximate, because it knows only its own word frequencies."""
+"""How many matches a shard returns to a search: `CANDIDATES_PER_RESULT` for each result wanted, and
+at least `SPARE_CANDIDATES` more than wanted. It returns extra ones because the final ranking over
+all shards may differ from its own."""
 
 CANDIDATES_MAX: Final = 4_096
-"""The limit on candidates from all shards together. Each may still return enough to fill the
-results."""
+"""The most matches that a search collects from all shards for its final ranking. It is a soft
+limit, because each shard may always return a full page of results."""
 
 ARCHIVE_WAIT_S: Final = 2.0
 """How long a search waits for the snippets of messages that are only in the archive."""
@@ -99,7 +100,8 @@ SEARCH_IS_OFF = "Search is turned off on this node; start it without --no-search
 
 
 class Candidate(NamedTuple):
-    """A message with words of the query, or with a close meaning."""
+    """A possible search result: a message that contains words of the query, or is similar in
+    meaning."""
 
     context_id: str
     incarnation: int
@@ -121,13 +123,13 @@ class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
     is_complete: bool
     embeddings: Coverage = "off"
     branches: dict[str, list[Range]] = {}
-    """For recall across chats, the seq ranges searched in each candidate's context, which identify
-    the neighbours of a match."""
+    """The seq ranges that were searched in each chat with a match. They show which messages are
+    next to a match, since those may be quoted with it."""
 
 
 class Chosen(NamedTuple):
-    """A context selected for a search, with only the fields it needs. The full record may be
-    large."""
+    """The few details of a context that a search needs. Keeping only these saves memory when
+    thousands of contexts are searched."""
 
     id: str
     incarnation: int
@@ -149,8 +151,8 @@ class Searches(Operations):
     async def search(
         self, context_id: str, text: str, limit: int, branch: Shown = "active"
     ) -> Hits:
-        """The best `limit` messages of a branch, with all acknowledged writes (H5). Raises
-        `ContextNotFound`."""
+        """Search one branch of a context for `text`, and return the best `limit` messages. Sees
+        every acknowledged write (H5). Raises `ContextNotFound`."""
         self._check_search_is_on()
         replica, context = await find_context(self.shards, context_id)
         await _reserve_matches(query_terms(text, is_typed=True), context.meta.last_seq)
@@ -163,8 +165,8 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def peers(self, context_id: str) -> Peers | None:
-        """Describe the other chats that a context may recall from, if any. Raises
-        `ContextNotFound`."""
+        """Return a filter for the other chats that a context may search, such as the same user's,
+        or None if it may search none. Raises `ContextNotFound`."""
         replica, context = await find_context(self.shards, context_id)
         return peers_of(context, replica.machine.policies, self.tenants)
 
@@ -176,14 +178,17 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def is_peer(self, context_id: str, peers: Peers) -> bool:
-        """Whether a context exists, and is one of `peers`."""
+        """Return whether a context exists, and is among the related chats (such as one user's) that
+        `peers` allows searching."""
         with suppress(ContextNotFound):
             _, context = await find_context(self.shards, context_id)
             return peers.has(context_id, context.meta, self.tenants)
         return False
 
     async def check_in_scope(self, context_id: str, other_id: str) -> Peers:
-        """Raises `ContextNotFound` unless a context may recall from the other one."""
+        """Check that the chat `context_id` may read the chat `other_id`, for example because both
+        belong to one user. Returns the filter for all chats that it may read, or raises
+        `ContextNotFound`."""
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
             text = "There is no context with this id in the recall scope."
@@ -191,8 +196,12 @@ class Searches(Operations):
         return peers
 
     async def search_contexts(self, request: SearchContexts, peers: Peers | None = None) -> Hits:
-        """The best messages and titles of many contexts, with all acknowledged writes (H5). With
-        `peers`, only their visible messages are searched."""
+        """Search the messages and titles of many contexts, and return the best matches. Sees every
+        acknowledged write (H5).
+
+        If one chat is searching the user's other chats, `peers` limits the search to the messages
+        that it may see.
+        """
         indexes = await self.lists.read_indexes()
         parts = []
         for shard, index in enumerate(indexes):
@@ -283,8 +292,9 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None,
     ) -> list[Hit]:
-        """Build results with snippets for the candidates that still exist. If `own_id` is given,
-        secrets are masked in the results from all other contexts."""
+        """Read the matching messages in one shard, and return them as search results with snippets.
+        If a chat's model is searching, pass that chat as `own_id`: passwords and keys from other
+        chats are then masked."""
         replica = await self.lists.replica_at(shard, index)
         wanted = []
         for candidate, score in scored:
@@ -335,8 +345,8 @@ class Searches(Operations):
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
 
     async def _text_before(self, replica: Replica, context: Context, seq: int) -> str:
-        """Return the start of the text of message `seq`'s parent. Masking secrets needs it, because
-        the parent may ask for a password or contain one that is repeated."""
+        """Return the start of the text of the message before `seq`. It helps to spot passwords that
+        must be masked in message `seq`, for example because it asks "What is your password?" """
         ranges = Branch([(1, seq)]).between(*[context.meta.tree.parent(seq)] * 2)
         for _, body in await self.histories.read(replica, context, ranges, bytes_max=1):
             text = await in_thread_if(len(body) > CHUNK_CHARS, partial(message_text, body))
@@ -345,17 +355,18 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_text_before(self, context_id: str, seq: int) -> str:
-        """Return the start of the text of message `seq`'s parent, for masking secrets. Raises
-        `ContextNotFound`."""
+        """Return the start of the text of the message before `seq`, which helps to recognize a
+        password given in reply. Raises `ContextNotFound`."""
         return await self._text_before(*await find_context(self.shards, context_id), seq)
 
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """Add a snippet to a search result, or return None if the match was only a hash collision.
+        """Add a snippet of the message `body` to a search result. Returns None if the message does
+        not really match, which can happen because the index stores only hashes of words.
 
-        For a result from another chat, pass the preceding message's text as `before`. Secrets are
-        then masked, and results of history tools are dropped.
+        For a result from another chat, pass the preceding message's text as `before`. Passwords and
+        keys are then masked, and a message that was made from other messages gives None.
         """
         if before is not None and named_sources(body, hit.context_id):
             return None
@@ -369,8 +380,8 @@ class Searches(Operations):
 
 
 def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> list[Hit]:
-    """Return the search result for a context's title, or an empty list if the title has changed or
-    the match was only a hash collision."""
+    """Build the search result for a match in a context's title. Returns an empty list if the
+    current title contains none of the query's words."""
     if not has_term(title := title_of(meta.metadata), weights):
         return []
     text, highlights = snippet(title, weights)
@@ -390,9 +401,12 @@ async def choose_contexts(
     shown: Callable[[str, ContextMeta], Branch | None] | None = None,
     count_max: int = SHARD_CONTEXTS_MAX,
 ) -> tuple[list[Chosen], bool]:
-    """Select the contexts to search in one shard, newest first, and return whether all matching
-    ones fit the limit. If `shown` is given, only the messages that it returns are searched, and no
-    titles."""
+    """Choose the contexts to search in one shard, most recently active first, up to a limit.
+    Returns them, and whether that is all of the contexts that the request covers.
+
+    `shown` can restrict the search: it returns the searchable messages of a context, or None to
+    skip the context. Titles are not searched then.
+    """
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
     )
@@ -425,8 +439,11 @@ async def choose_contexts(
 async def _matching_ids(
     replica: Replica, wanted: ListFilter, listed_at_once: int
 ) -> AsyncIterator[list[str]]:
-    """Yield the ids of matching contexts in batches. Choose `listed_at_once` large enough for a
-    single listing, because a context that gets a message between two listings is missed."""
+    """Yield the ids of the contexts that match a filter, in batches.
+
+    `listed_at_once` is the page size of the underlying query. Make it large enough to need only one
+    page: a context that gets a new message between pages moves to the front, and is missed.
+    """
     after: Position | None = None
     while True:
         await pause(replica)
@@ -443,8 +460,8 @@ async def _matching_ids(
 def _find(
     replica: Replica, ids: Sequence[str]
 ) -> dict[str, tuple[int, ContextMeta, list[MessageRow]]]:
-    """Return each context's internal number, record and unflushed messages, without loading its
-    window."""
+    """Look up what a search needs of each context: its number in the database, its settings and
+    counters, and its messages that are only in memory so far."""
     loaded, purged = replica.machine.contexts, replica.machine.changes.purged_ids
     rows = replica.store.records([name for name in ids if not (name in loaded or name in purged)])
     found = {
@@ -547,7 +564,8 @@ async def _best_candidates(
 
 
 def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
-    """The context as it is now; None if it was purged, or the message erased."""
+    """Check that a search match still exists. Returns the context's current state, or None if the
+    context was purged or message `seq` was erased."""
     if (present := same_context(replica, context)) is None:
         return None
     is_erased = seq in erased_seqs(present.meta.history.erasures)

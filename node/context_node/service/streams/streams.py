@@ -1,9 +1,9 @@
-"""Opens live streams of contexts: on this node if it has a replica, otherwise on the leader.
+"""Opens subscriptions to a context's events, such as new messages. One event is called a frame.
 
-In the second case the leader reads the stream. This node waits until there are frames, and fetches
-them once it has memory for them. A stream has one request under way at a time, so frames arrive in
-order and once. A lost response ends the stream with an error; the client connects again with its
-cursor. A node closes a stream that is no longer fetched.
+A node with a replica of the context serves the subscription itself. Any other node opens it on the
+shard's leader, and polls for frames whenever it has memory for them. There is one poll at a time,
+so frames arrive in order and once. If a response is lost, the stream ends with an error, and the
+client reconnects with its cursor.
 """
 
 import asyncio
@@ -31,12 +31,12 @@ FORGOTTEN_S = 120.0
 gone."""
 
 ASK_S = 20.0
-"""Maximum time that one request waits for a frame."""
+"""The longest that another node's poll waits for the next event of a stream."""
 
 
 class RemoteSubscription:
-    """A subscription to a context on another node, used like `Subscription`. Single consumer.
-    `wait`, `fetch` and `close` call that node's `StreamReads`."""
+    """A subscription to a context that this node has no replica of. It polls another node through
+    the callbacks `wait`, `fetch` and `close`. Use it like a `Subscription`, from one task only."""
 
     def __init__(
         self,
@@ -59,15 +59,16 @@ class RemoteSubscription:
         return sum([len(frame.data) for frame in self._ready])
 
     def next_live(self) -> Frame | None:
-        """Always None: live text is fetched like any other frame."""
+        """Return None. Local subscriptions have this shortcut for an answer's new text; a remote
+        one delivers everything through `next`."""
         return None
 
     def release(self, memory: StreamMemory) -> None:
         memory.hold(0)
 
     async def next(self, timeout_s: float) -> Frame | None:
-        """The next frame; None if there is none, at the latest after `timeout_s` seconds. Raises
-        `Unavailable` if the other node is lost."""
+        """Return the stream's next event, or None if none arrives within `timeout_s`. Raises
+        `Unavailable` if the node that serves the stream cannot be reached."""
         if not self._ready:
             self._ready.extend(await self._fetch(timeout_s))
         return self._ready.popleft() if self._ready else None
@@ -83,8 +84,8 @@ class RemoteSubscription:
 
 
 FrameSource = Subscription | RemoteSubscription
-"""A local or remote source of a context's events: past messages, one `context` frame, then live
-events."""
+"""A subscription on this node or another. It yields a context's past messages, then one event with
+the context's current state, and then live events."""
 
 
 @dataclass(slots=True)
@@ -98,14 +99,15 @@ class _Followed:
 
 @dataclass(kw_only=True, eq=False)
 class StreamReads(Operations):
-    """The operations on streams."""
+    """The operations that subscribe to a context's live events, for this node's clients or on
+    behalf of other nodes."""
 
     windows: WindowReads
     histories: HistoryReader
     answers: LiveAnswers
     stream_lag_max: int
-    """How many messages a subscriber may fall behind before they are replaced by one `gap`
-    frame."""
+    """How many messages a subscriber may fall behind. Beyond this, the messages are skipped, and a
+    `gap` event tells the subscriber which ones it has missed."""
     budget: StreamBudget
     """The memory budget for the subscriptions that this node serves to other nodes."""
     _followed: dict[int, _Followed] = field(default_factory=dict)
@@ -113,12 +115,11 @@ class StreamReads(Operations):
     _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
-        """Subscribe to a context's active branch, starting after the seq `cursor`: 0 replays
-        everything, and -1 sends only new messages. Raises `CursorAhead` for a cursor beyond the
-        newest message.
+        """Subscribe to a chat's messages after the seq `cursor`: 0 replays everything, and -1 sends
+        only new messages. Raises `CursorAhead` for a cursor beyond the newest message.
 
-        The message at the cursor is resent if it may have changed. Deltas use `format`; whole
-        messages are sent as stored.
+        The message at the cursor is sent again if it may have grown since. Whole messages come in
+        their stored form, and incremental updates to a streaming message come in `format`.
         """
         if self.router is None or self.router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
@@ -149,15 +150,15 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
-        """Wait until a stream may have a frame, for at most `timeout_s` or `ASK_S`. Returns False
-        on a timeout."""
+        """Wait until the subscription `handle` may have an event to fetch. Returns False after
+        `timeout_s` or `ASK_S`, whichever is shorter."""
         with self._using(handle) as subscription:
             return await subscription.wait(min(timeout_s, ASK_S))
 
     @read(On.NODE)
     async def fetch_stream(self, node: int, handle: int, timeout_s: float) -> list[Frame]:
-        """The next frames of a stream, as soon as there is one. No frames after
-        `timeout_s` or `ASK_S`, whichever is less."""
+        """Return the next events of the subscription `handle` to the node that polls it. Returns an
+        empty list if none arrives within `timeout_s` or `ASK_S`, whichever is shorter."""
         frames: list[Frame] = []
         size = 0
         with self._using(handle) as subscription:
@@ -194,7 +195,7 @@ class StreamReads(Operations):
             followed.memory.close()
 
     def _close_abandoned(self) -> None:
-        """Close the streams without a request for `FORGOTTEN_S`."""
+        """Close the subscriptions that other nodes have not polled for `FORGOTTEN_S`."""
         until = asyncio.get_running_loop().time() - FORGOTTEN_S
         for handle in [handle for handle, each in self._followed.items() if each.used_s < until]:
             self._close(handle)

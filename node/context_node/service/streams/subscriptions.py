@@ -1,18 +1,17 @@
-"""Subscriptions to a context: replay from a cursor, then live events.
+"""Subscriptions to a context: past messages from a cursor on, and then live events. Each event for
+the client is called a frame.
 
-The consumer pulls. A subscription stores only the last seq that it returned, and `next` reads on
-from there, so a slow consumer builds up no queue. A consumer with a memory budget calls `release`
-and `wait` whenever no frames are buffered, and `next` once it has room for a read. Frames contain
-placeholders for files, never their contents.
+A subscription remembers the last seq that it returned, and `next` reads on from there, so a slow
+client builds up no queue. To save memory while no frames are buffered, call `release` and `wait`
+before `next`. Frames contain placeholders for files, never their contents.
 
-Messages arrive in order of seq. A streaming message is resent whenever it is saved, with deltas for
-its text in between; a slow consumer gets only the latest revision. If a live consumer falls more
-than `lag_max` messages behind, one `gap` frame replaces them. A frame about the window follows the
-messages that caused it.
+Messages arrive in order of seq. A streaming message is resent whenever it is saved, and `delta`
+frames carry its new text in between; a slow client gets only the latest state. A client that falls
+more than `lag_max` messages behind gets one `gap` frame instead of them. A `compaction` frame
+follows the messages that caused it.
 
-A subscription follows the active branch. After a switch, or for a cursor on another branch, a
-`branch` frame names the last message that the consumer can keep, and the rest of the new branch
-follows.
+If the chat switches to another branch, as after an edit, a `branch` frame names the last message
+that the client can keep, and the rest of the new branch follows.
 """
 
 import asyncio
@@ -43,16 +42,18 @@ from context_windows.messages.parts import encode_json
 
 MESSAGES_PER_PULL = 100
 REPEATED_BYTES_MAX = 32 << 10
-"""A streaming message above this size is sent as a delta at each save, instead of in full."""
+"""Subscribers normally get a streaming message in full each time it is saved. Above this size, they
+get only what has changed."""
 
 BYTES_PER_PULL = 256 << 10
 """The most bytes that a subscription reads and buffers at a time, plus at most one message."""
 
 NOTICES_MAX = 64
-"""The most queued frames about compactions or the context's deletion."""
+"""The most notifications of a compaction or a deletion that are queued for one subscriber."""
 
 PATCHED_MAX = 256
-"""The most queued `metadata` frames. Beyond this, the oldest is dropped."""
+"""The most updates of message metadata that are queued for one subscriber. Beyond this, the oldest
+is dropped."""
 
 
 class Subscription:
@@ -84,7 +85,8 @@ class Subscription:
         self._lag_max = lag_max
         self._histories = histories
         self._cold: tuple[int, int] | None = None
-        """The next range to read, if it begins in the archive."""
+        """The seq range of the next messages to send, if they must first be fetched from the
+        archive."""
         self._reading_upto = 0
         """The last seq of the archive read in progress; 0 if there is none."""
         self._revised: dict[int, None] = {}
@@ -92,16 +94,17 @@ class Subscription:
         self._window_state = window_state
         self._frames = _MessageFrames(format, piece_of)
         self._has_only_piece = False
-        """Whether the only pending update is new unsaved text for the message that was sent
-        last."""
+        """Whether all that is waiting to be sent is more text for the answer that the subscriber is
+        already receiving. This allows the fast path in `next_live`."""
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
         self._patched: dict[int, bytes] = {}
         """The changed metadata that still has to be sent, keyed by seq."""
         self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
-        """The seqs for which an `erased` frame is pending. It starts with all erasures up to the
-        cursor, because a reconnecting consumer may have missed them."""
+        """The seqs of erased messages that the subscriber has yet to be told about. At first these
+        are all erased messages up to its cursor, because it may have missed their erasure while
+        disconnected."""
         self._wake = asyncio.Event()
         """Set whenever there may be a frame to send."""
         self._wake.set()
@@ -115,8 +118,9 @@ class Subscription:
         replica.followed.setdefault(context.id, []).append(self)
 
     def notify(self, event: Event, meta: ContextMeta | None) -> None:
-        """Note an event that the replica has just applied. `meta` is None after a purge. Copies no
-        message."""
+        """Tell the subscription that its context has changed, and wake its reader. `meta` is the
+        context's new state, or None if it was purged. New messages are not queued here; `next`
+        reads them from the history."""
         self._has_only_piece = False
         if self._is_purged:
             return  # the event belongs to a new context with the same id
@@ -159,8 +163,8 @@ class Subscription:
             self._wake.set()
 
     def next_live(self) -> Frame | None:
-        """Return a delta with a streaming message's new text, if that is the only pending update.
-        This is a fast path for `next`."""
+        """Return an event with a streaming answer's new text, if nothing else is waiting to be
+        sent. Otherwise return None, and the caller must use the slower `next`."""
         is_sound = self._error is None and self._replica.failure is None
         frame = self._frames.live_delta() if self._has_only_piece and is_sound else None
         self._has_only_piece = False
@@ -182,20 +186,22 @@ class Subscription:
 
     @property
     def held_bytes(self) -> int:
-        """The size of the buffered frames, and of the message kept for computing the next delta."""
+        """The memory that the subscription holds: its buffered events, and the last message sent,
+        which is kept to work out what changes in it."""
         return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
 
     def release(self, memory: StreamMemory) -> None:
-        """Give memory back while no frames are buffered. The last message is kept for computing
-        deltas if `memory` has room; otherwise its next revision is sent whole."""
+        """Free an idle subscription's memory. Its copy of a streaming message is kept if `memory`
+        has room, so that the next update can send just the new text instead of the whole
+        message."""
         is_needed = self._has_open or self._position < self._head
         if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
             self._frames.forget()
             memory.hold(0)
 
     async def wait(self, timeout_s: float) -> bool:
-        """Wait at most `timeout_s` seconds, without reading. Returns whether `next` may have a
-        frame or an error."""
+        """Wait up to `timeout_s` for something to send, without loading it into memory. Returns
+        whether it is worth calling `next`."""
         if not self._wake.is_set() and timeout_s > 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
@@ -203,8 +209,9 @@ class Subscription:
         return self._wake.is_set() or self._replica.failure is not None
 
     async def next(self, timeout_s: float) -> Frame | None:
-        """The next frame; None if there is none within `timeout_s` seconds. Returns no frame after
-        `purged`. Raises `Unavailable` if the replica has stopped."""
+        """Return the next event for the subscriber, or None if none arrives within `timeout_s`. No
+        events follow the one that announces a purge. Raises `Unavailable` if the replica has
+        stopped."""
         while True:
             if self._error is not None:
                 raise self._error
@@ -229,7 +236,8 @@ class Subscription:
                 return None
 
     def next_now(self) -> Frame | None:
-        """The next frame, or None if there is none now or it must be read from the archive."""
+        """Return the next event for the subscriber if it is available without waiting, and
+        otherwise None."""
         is_sound = self._error is None and self._replica.failure is None
         if not self._ready and is_sound and not self._fill() and self._cold is None:
             self._wake.clear()
@@ -242,7 +250,8 @@ class Subscription:
             self._position = self._tree.parent(seq)
 
     def _fill(self) -> bool:
-        """Put the next frames into `_ready`. Returns whether there are any."""
+        """Buffer the next events for the subscriber in `_ready`. Returns whether it made
+        progress."""
         if self._erased and not self._is_over:
             self._ready.append(Frame("erased", None, b'{"seq":%d}' % self._erased.popleft()))
             return True
@@ -338,8 +347,8 @@ class Subscription:
         return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
-        """Buffer frames for `rows`, and advance to the seq `upto`, or only as far as
-        `BYTES_PER_PULL` allows."""
+        """Buffer the messages in `rows` for the subscriber, and move its position to the seq
+        `upto`. Stops at an earlier message once `BYTES_PER_PULL` is reached."""
         size = 0
         for seq, body in rows:
             self._ready.append(self._frames.frame(seq, body))
@@ -385,10 +394,11 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
 
 
 class _MessageFrames:
-    """Encodes a stream's messages as frames: a whole stored `message`, or a `delta` in `format`.
+    """Encodes messages as events for one subscriber. It remembers the last message sent, so that a
+    growing message can be sent as a `delta` event with only the changes.
 
-    Invariant: a delta applies to the last `message` frame plus the deltas since. It never contains
-    a file placeholder, because only whole messages get their files inlined.
+    Invariant: a delta applies to the last whole message plus the deltas since. A change that
+    involves a file is sent as a whole message, because only those get the file's contents inserted.
     """
 
     def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:
@@ -407,15 +417,18 @@ class _MessageFrames:
 
     @property
     def is_large(self) -> bool:
-        """Whether the last message costs too much to send it again at each save."""
+        """Whether the last message sent is large or has files. Subscribers then get only its
+        changes, instead of the whole message each time it is saved."""
         return len(self._body) > REPEATED_BYTES_MAX or may_have_files(self._body)
 
     def forget(self) -> None:
-        """Make the next frame a whole message."""
+        """Forget the last message sent, so that its next update is sent in full instead of as a
+        diff."""
         self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """Return the frame for a message and its unsaved text: a delta if possible, or else the
+        """Build the event for a stored message, including any text streamed since it was saved. The
+        event is a diff if the subscriber has just received the same message, and otherwise the
         whole message."""
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:
@@ -427,8 +440,8 @@ class _MessageFrames:
         return Frame("message", seq, encode_json(message) if message else body)
 
     def live_delta(self) -> Frame | None:
-        """Return a delta with the last message's new unsaved text, or None if the message must be
-        sent whole."""
+        """Return an event with just the text that a streaming answer has gained since it was last
+        sent, or None if the whole message must be sent again."""
         if not self.seq:
             return None
         old = self._last()
@@ -484,8 +497,9 @@ def shown(stored: dict[str, Any], format: str) -> dict[str, Any]:
 
 
 def _first_position(replica: Replica, context: Context, cursor: int) -> int:
-    """Return the seq after which to start the replay. It is before `cursor` if the client may hold
-    an outdated revision of a streamed message."""
+    """Return the seq after which a new subscription starts sending messages. That is normally the
+    client's `cursor`. It is earlier if the client may have disconnected in the middle of a streamed
+    message, which must then be sent again."""
     meta = context.meta
     if cursor > meta.last_seq:
         raise CursorAhead(

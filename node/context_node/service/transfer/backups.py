@@ -1,11 +1,10 @@
 """The node's side of making a backup, and of restoring one into an empty cluster.
 
-`contextstore backup create` asks for the state of the shards in pages, and has its result recorded.
-Pages are read by the worker that also checkpoints and vacuums, so that neither finds a reader in
-its way. The node reads one page at a time and then pauses, however many backups run.
+`contextstore backup create` fetches each shard's data in pages. To leave time for clients, the node
+reads one page at a time and then pauses, however many backups are running.
 
-`contextstore backup restore` reads the backup and sends each shard its parts, which `Loads` stores.
-Every step may be repeated.
+`contextstore backup restore` sends each shard its data in numbered parts, which `Loads` stores.
+Every step can safely be repeated.
 """
 
 import asyncio
@@ -69,8 +68,8 @@ PAUSE_S_MAX = 0.25
 SHARDS_AT_ONCE = 32
 
 PURGED_AT_ONCE = 25
-"""How many purges are proposed together when a restore reapplies erasures. It is small because a
-replica applies all committed purges without a break."""
+"""A restore purges again the contexts that were erased after the backup was made. This is how many
+it purges at once; more would block other requests for too long."""
 
 REMOVED_AT_ONCE = 100
 """Number of contexts that one call removes from each shard, to cancel a restore."""
@@ -91,11 +90,12 @@ class Backups(Operations):
     histories: HistoryReader
     files: Files
     worker: Worker
-    """The thread that checkpoints the state databases. Backups read on it too, so the two never
-    overlap."""
+    """The thread that checkpoints and vacuums the SQLite databases. Backups read on the same
+    thread, so that their reads never get in the way of that work."""
     cluster_id: Callable[[], str]
     level: Callable[[], int]
-    """Returns the cluster's feature level."""
+    """Returns the cluster's feature level: a number for the features that all nodes support, which
+    rises when an upgrade is finalized."""
     _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     _restoring_policies: asyncio.Lock = field(default_factory=asyncio.Lock)
     _next_page_at_s: float = 0.0
@@ -124,9 +124,11 @@ class Backups(Operations):
 
     @read(On.SHARD_REPLICA)
     async def backup_page(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
-        """Read one page of a shard's data for a backup, at log index `index_min` or later. Raises
-        `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the query does not fit the
-        data."""
+        """Read one page of a shard's data for a backup, as of Raft log index `index_min` or later.
+
+        Raises `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the query is invalid or
+        the shard has lost data since the backup began.
+        """
         replica = self.shards.replica(shard)
         if index_min is None or replica.flusher.stored_index < index_min:
             await replica.read_barrier()
@@ -149,7 +151,8 @@ class Backups(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def note_backup(self, record: BackupRecord) -> None:
-        """Record a complete backup, unless one that began later is recorded."""
+        """Record a finished backup as the cluster's latest, unless a more recent one is already
+        recorded."""
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(NoteBackup(self.now_ms(), record)))
 
@@ -248,8 +251,8 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def remove_restored(self, shard: int, actor: Actor) -> bool:
-        """Remove some contexts of a cancelled restore. Returns whether there were any. Those that
-        clients have created since the shard was opened stay."""
+        """Delete one batch of the contexts that a cancelled restore has put into a shard, and
+        return whether there were any. Contexts that clients have created are kept."""
         replica = await stored_replica(self.shards, shard)
         progress, after = replica.machine.restore, ""
         while progress.backup == CANCELLED and (
@@ -262,7 +265,8 @@ class Backups(Operations):
         return False
 
     async def add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
-        """Give all shards the policies of the backup or archive with this name, once."""
+        """Restore the `policies` of the backup or archive `name`, and copy them to all shards.
+        Repeating the call changes nothing."""
         await self._check_policies(policies)
         return await self._add_policies(name, policies)
 
@@ -289,11 +293,11 @@ class Backups(Operations):
     async def repeat_erasures(
         self, shard: int, backup: str, erasures: list[tuple[str, int]], actor: Actor
     ) -> None:
-        """Reapply erasures to restored data, while the shard is still closed to clients. Each is
-        (context id, seq), where seq 0 purges the context.
+        """Erase again what was erased after the backup was made, so that a restore does not bring
+        it back. Each erasure is (context id, seq), where seq 0 means the whole context.
 
-        All shards must already have their rows. Raises `Unprocessable` if the restore has not
-        begun.
+        Call this after all shards have their data, and before they reopen to clients. Raises
+        `Unprocessable` if the restore has not begun.
         """
         replica = await stored_replica(self.shards, shard)
         progress = replica.machine.restore
@@ -314,8 +318,8 @@ class Backups(Operations):
     async def restore_events(
         self, shard: int, backup: str, total: int, skipped: int, events: list[AuditEvent]
     ) -> None:
-        """Restore a batch of audit events to a shard or the system group. Raises `Unprocessable` if
-        the restore has not begun."""
+        """Store a batch of a backup's audit events in a shard. Raises `Unprocessable` if the
+        restore has not begun."""
         replica = await self.shards.current(shard)
         is_restoring(replica.machine.restore, backup)
         accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))

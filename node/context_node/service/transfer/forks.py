@@ -3,9 +3,8 @@
 The node that gets the request reads the source in batches, and uploads them to the fork's shard.
 The fork becomes visible only when it is complete.
 
-Invariant: either a fork lacks the text that was erased from its source, or it was complete before
-the erasure listed the forks (H8). To ensure this, the upload names its source so that an erasure
-can cancel it, and the source is checked for new erasures after the last batch.
+If a message of the source is erased during the copy, the copy starts over. So every fork either
+lacks the erased text, or was finished in time to be listed in the erasure's response (H8).
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -82,18 +81,19 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
 
     incarnation: int
     erasures: int
-    """The source's number of erasures. If it changes, the copy must start over."""
+    """How many erasures the source context had when the copy began. If another happens, the copy
+    starts over, so that the fork does not get the erased text."""
     seq: int
     version: int
-    """The last version of the source whose window the fork inherits."""
+    """The fork gets copies of the source context's past windows up to this version."""
     withheld_seq: int = 0
-    """The seq up to which other chats may not recall the fork's messages. If the source raises it,
-    the copy starts over."""
+    """The source's messages up to this seq are hidden from the user's other chats, because a fact
+    from them was forgotten. The fork inherits this restriction."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
-    """A new fork's record, settings and first window. Its finished messages, files and past windows
-    are copied separately."""
+    """The initial state of a fork (a copy of a chat): its settings, counters and window. The bulk
+    of its data, such as messages and files, is copied separately."""
 
     point: ForkPoint
     meta: ContextMeta
@@ -105,13 +105,14 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
     opened: dict[int, CopiedMessage]
-    """A snapshot of the source's streaming messages, keyed by seq, because they may grow during the
-    copy. In the fork they are closed."""
+    """Copies of the source's messages that were still streaming when the fork began, keyed by seq.
+    The fork keeps this text, even if the originals go on growing."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Forks(Operations):
-    """The operations on forks."""
+    """The operations that fork a context: they copy a chat, up to a chosen message, into a new
+    context."""
 
     loads: Loads
     files: Files
@@ -125,9 +126,12 @@ class Forks(Operations):
         fork_id: str,
         on_progress: Callable[[], None] = lambda: None,
     ) -> ContextView:
-        """Create the context `fork_id` from the branch of another one that ends at `request.seq`.
-        `on_progress` is called after each slice. Raises `ContextNotFound`, `MessageNotFound`,
-        `ContextExists`, `ArchiveUnavailable`, `TooLarge` and `StorageLimitExceeded`."""
+        """Copy the chat `source_id`, up to message `request.seq`, into the new context `fork_id`.
+        `on_progress` is called after each copied batch.
+
+        Raises `ContextNotFound`, `MessageNotFound`, `ContextExists`, `ArchiveUnavailable`,
+        `TooLarge` and `StorageLimitExceeded`.
+        """
         key = key_use(request.key, encode_json([source_id, request.seq, request.metadata]))
 
         async def attempt() -> ContextView:
@@ -164,8 +168,9 @@ class Forks(Operations):
         name: str,
         on_progress: Callable[[], None],
     ) -> tuple[int, Completion]:
-        """Copy all of a fork's rows to its shard. Returns the number of parts sent, and the final
-        record for `finish_load`."""
+        """Upload the source's messages, past windows and files to the fork's shard. Returns what
+        `finish_load` needs to create the fork: the number of batches sent, and the fork's final
+        state."""
         meta, copy, parts = plan.meta, ContextCopy(), 0
         start = Upload(fork_id, source_id=source_id)
         try:
@@ -213,8 +218,9 @@ class Forks(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_fork(self, fork_id: str, key: KeyUse | None) -> ContextView | None:
-        """The fork that an earlier request with this key has made; None if the id is free. Raises
-        `ContextExists` and `IdempotencyConflict`."""
+        """Detect a retried fork request: return the context `fork_id` if it was created with this
+        idempotency `key`, or None if it does not exist. Otherwise raises `ContextExists` or
+        `IdempotencyConflict`."""
         try:
             replica, context = await find_context(self.shards, fork_id)
         except ContextNotFound:
@@ -226,8 +232,8 @@ class Forks(Operations):
 
     @read(On.SHARD_REPLICA)
     async def plan_fork(self, source_id: str, request: Fork) -> ForkPlan:
-        """Prepare a fork's record, with the window that the source had at the message where it is
-        forked."""
+        """Work out a fork's initial settings and window from the source context. The window is the
+        one that the source had at the last message to be copied."""
         replica, source = await find_with_memory(self.shards, source_id)
         old = replica.machine.live_meta(source).copy()
         seq = old.head_seq if request.seq is None else request.seq
@@ -306,8 +312,9 @@ class Forks(Operations):
     async def fork_rewrites(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[tuple[int, bytes]]:
-        """Read the next batch of past windows for a fork, as (version, record). Windows of other
-        branches are blanked, because their summaries have text that the fork must not get."""
+        """Read the next batch of a context's past windows to copy into a fork, as (version, encoded
+        window). Windows of other branches are replaced by placeholders, because they may summarize
+        messages that the fork does not get."""
         replica, _ = await find_context(self.shards, source_id)
         await replica.flusher.stored()
         source = _unchanged(replica, source_id, point)
@@ -328,8 +335,9 @@ _UNKNOWN = encode_rewrite(RewriteRecord(-1, []))
 
 
 def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
-    """Return a fork's source context. Raises `ContextNotFound` if it was purged since the copy
-    began, and `Stale` if anything in it was erased or forgotten."""
+    """Return the context that is being forked, after checking that the copy so far is still valid.
+    Raises `ContextNotFound` if it was purged, and `Stale` if messages have since been erased or
+    hidden from the user's other chats."""
     source = replica.context(source_id)
     if source is None or source.meta.incarnation != point.incarnation:
         raise not_found(source_id)
@@ -343,8 +351,8 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
 def _open_messages(
     replica: Replica, source: Context, old: ContextMeta, branch: Branch
 ) -> dict[int, CopiedMessage]:
-    """Copy the branch's messages that were still streaming in the snapshot `old`, keyed by seq.
-    Raises `Stale` if one has been saved again since."""
+    """Copy the messages on `branch` that are still streaming, for a fork, keyed by seq. Raises
+    `Stale` if any has changed since `old`, the source's state when the fork began."""
     found = {}
     for then in (each for each in old.opened if each.seq in branch):
         now = source.meta.open_message(then.seq)
@@ -357,8 +365,8 @@ def _open_messages(
 
 
 def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
-    """Derive a fork's record from its source's. The timestamps and the window are set when the copy
-    is complete."""
+    """Derive a fork's settings and counters from `old`, those of its source. The timestamps and the
+    window are set later, when the copy is complete."""
     # If a message was saved again after later ones had arrived, its version may be beyond the fork
     # point's.
     version = 1 + (old.version if old.history.overlapped_seq else point.version)
@@ -397,11 +405,12 @@ def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max
 def _own_rewrites(
     rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
 ) -> tuple[Rewrite, ...]:
-    """Return the seq ranges that count as rewritten in a fork's first window: the source's, plus
-    everything from `changed_seq` on. They are clipped at the fork point, because later seqs mean
-    different messages in the fork."""
+    """Return a fork's list of the seq ranges in which the window was changed after the model saw
+    it, for example by a compaction. It is the source's list, plus everything from `changed_seq`
+    on."""
     if changed_seq is not None:
         rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
+    # Clip the ranges at the fork point, because later seqs mean different messages in the fork.
     return tuple(
         Rewrite(first_seq, min(last_seq, meta.last_seq), min(version, meta.version))
         for first_seq, last_seq, version in rewrites
@@ -409,8 +418,12 @@ def _own_rewrites(
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
-    """Make a fork's first window, at `version`, store the text of the summaries made from version
-    `lacks_from` on. The fork does not inherit the records that hold that text."""
+    """Make a fork's first window store the text of its recent summaries itself.
+
+    A window normally refers to the past window in which a summary first appeared. But the fork gets
+    no past windows from version `lacks_from` on, so those references are redirected to its own
+    `version`.
+    """
     return [
         replace(extent, origin=(version, position))
         if isinstance(extent, WithBody) and extent.origin[0] >= lacks_from

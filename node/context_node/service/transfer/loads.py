@@ -66,8 +66,8 @@ STEP_MESSAGES = 100
 
 
 class _LoadChecker:
-    """Validates the next rows of a restore or a fork. All earlier parts must be in the shard's
-    database."""
+    """Validates one part of the data that a restore or a fork uploads to a shard. The earlier parts
+    must already be in the shard's database."""
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
@@ -79,7 +79,8 @@ class _LoadChecker:
         self._store = replica.store
         self._shards = shards
         self._load = replace(load, chunks=dict(load.chunks))
-        """A copy of the upload's progress, advanced past the batches checked so far."""
+        """How many messages and file chunks of the upload have been seen so far, to check that the
+        next batch follows without a gap."""
         self._batches: list[RowBatch] = []
         """The batches seen so far for the context that is being checked."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
@@ -87,7 +88,8 @@ class _LoadChecker:
         self._messages_bytes = 0
 
     async def check(self, batches: list[RowBatch]) -> list[RowBatch]:
-        """Validate the batches, and return them adapted to this shard. Raises `Unprocessable`."""
+        """Validate uploaded batches of a restore or a fork, and return them ready to be stored in
+        this shard. Raises `Unprocessable` for invalid data."""
         checked: list[RowBatch] = []
         for batch in batches:
             try:
@@ -141,7 +143,8 @@ class _LoadChecker:
             self._chunks.setdefault((digest, number), data)
 
     async def _ended(self, end: ContextEnd) -> ContextEnd:
-        """Validate a context's final record against its rows, and return it adapted to this
+        """Validate the last piece of an uploaded context, which holds its settings and window,
+        against the messages and files before it. Returns that piece ready to be stored in this
         shard."""
         _require(shard_for(end.id, self._shards) == self._replica.shard, "wrong shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
@@ -161,8 +164,7 @@ class _LoadChecker:
         return as_loaded(end, self._replica.machine.restore.incarnation_base)
 
     async def _check_files(self, end: ContextEnd) -> None:
-        """Check that a context's files are complete and match their digests. Chunks that the shard
-        already has take precedence, as they will when the command is applied."""
+        """Check that an uploaded context's files are complete, and match their SHA-256 digests."""
         for digest, file in end.files:
             count, hashed = chunk_count(file.size_bytes), sha256()
             _require(bool(file.seqs), "a file has no message")
@@ -170,6 +172,8 @@ class _LoadChecker:
                 continue
             _require(self._load.chunks.get(digest) == count, "a file is incomplete")
             for number in range(count):
+                # If the shard already has a chunk, it keeps that instead of the uploaded one, so
+                # check that one.
                 data = self._store.files.chunk(digest, number) or self._chunks.get(
                     (digest, number), b""
                 )
@@ -191,8 +195,8 @@ class _LoadChecker:
             )
 
     async def _check_window(self, window: WindowRecord) -> None:
-        """Validate a window's summaries and edited messages. Its unchanged messages were checked
-        with the history."""
+        """Validate the summaries and shortened messages in an uploaded context's window. Its other
+        messages are only references to the history, which was already checked."""
         others = [extent for extent in window.extents if type(extent) is not Unchanged]
         for start in range(0, len(others), STEP_MESSAGES):
             some = others[start : start + STEP_MESSAGES]
@@ -219,8 +223,8 @@ class Loads(Operations):
     async def restore_context(
         self, context_id: str, part: LoadPart, completion: Completion | None, actor: Actor
     ) -> None:
-        """Load a part of a context from the archive. With `completion` it is the last part. A
-        repeat has no effect."""
+        """Store one part of a context that is being restored from the archive. The last part comes
+        with `completion`, and makes the context visible. Sending a part again has no effect."""
         replica = self.shards.replica_for(context_id)
         await replica.read_barrier()
         if completion is not None and (present := replica.context(context_id)) is not None:
@@ -268,8 +272,8 @@ class Loads(Operations):
         key: KeyUse | None = None,
         too_old: tuple[Range, ...] = (),
     ) -> ContextView:
-        """Validate a context's final record, and make the context visible once all its rows are
-        uploaded."""
+        """Finish restoring or forking a context, after all `parts` of the upload `name` are stored.
+        Validates its settings and window in `completion`, and makes it visible to clients."""
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
         if (load := replica.machine.uploads.get(name.encode())) is None:
             raise Stale(INTERRUPTED, retry_after_s=1)
@@ -302,13 +306,14 @@ class Loads(Operations):
     async def _count(
         self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
-        """Check that the loaded contexts' tokenizers and policies exist, and count those policies'
-        tokens. Raises `Unprocessable`. A fork's policy may be missing, because it may not have been
-        copied to this shard yet."""
+        """Check that the tokenizers and policies of uploaded contexts exist, or raise
+        `Unprocessable`. Also counts the tokens of those policies' instructions and tools, if the
+        shard lacks the counts."""
         for preamble, tokenizer in checker.preambles:
             await check_countable(preamble, tokenizer)
         for ref, tokenizer in {(one.policy.ref, one.tokenizer) for one in checker.configs}:
             await check_countable(NO_PREAMBLE, tokenizer)
+            # A fork's policy does exist, but may not have been copied to this shard yet.
             if not is_fork and ref is not None and ref not in replica.machine.policies:
                 raise Unprocessable(
                     f"The policy {ref!r} is missing. Create it, and run the command again.",
@@ -329,8 +334,8 @@ async def check_countable(preamble: Preamble, tokenizer: str) -> None:
 
 
 def _unpacked_size(part: LoadPart) -> int:
-    """Return the decompressed size of a part's messages, or 0 if one is damaged. Validation reports
-    that later."""
+    """Return the decompressed size of the messages in one part of an upload, to reserve memory for
+    them. Returns 0 for damaged data, which the validation rejects later."""
     try:
         return sum(unpacked_bytes(packed) for batch in part.batches for packed in batch.messages)
     except zstandard.ZstdError:

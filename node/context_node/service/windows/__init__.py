@@ -1,2 +1,2 @@
-"""Reads and renders current and past windows, loads old messages back into them, and removes their
-quotes of content that other contexts have deleted."""
+"""Reads current and past windows, renders them in providers' formats, and loads old messages back
+into them. Also removes a window's quotes from another chat when the original is deleted."""

@@ -1,12 +1,11 @@
-"""Loads old messages from the history, so that they can return to a window.
+"""Loads old messages from the history so that they can return to a window, for example after the
+budget was raised, a message was pinned, or the user switched branches.
 
-Rebuilds, changed settings, pins, late tool results, erasures, branch switches and forks all need
-this. The messages come from memory, the database or the archive, without erased content, and are
-counted for the context's current model (W1, H8). The caller takes a `window_basis` before loading,
-so that its command is rejected if the window is rewritten in between.
+The messages come from memory, the database or the archive, without erased content (H8). Those that
+were appended under an earlier model get new token counts (W1).
 
-The history keeps the token counts from the time of each append. Up to `HistoryMeta.recounted_seq`,
-those counts belong to an earlier model.
+Loading takes time. So the caller first captures the window's state with `window_basis` and puts
+that into its command, which is then rejected if the window was rewritten in the meantime.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -58,8 +57,8 @@ UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
 
 
 REPLAYED_HERE_MAX = 50
-"""The most messages whose compactions are replayed on the event loop. More go to a thread, because
-each message may cause a compaction."""
+"""Rebuilding a window replays its messages one by one, compacting as needed. With more messages
+than this, the replay runs in a thread instead of on the event loop."""
 
 Recounter = Callable[[Sequence[Item], str, str, bytes], Awaitable[tuple[Recount, ...]]]
 """A function that counts the tokens of window items, given a tokenizer, a model and the tools."""
@@ -98,8 +97,8 @@ class WindowLoader:
     async def unit(
         self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
     ) -> tuple[StoredMessage, ...]:
-        """Return message `seq` with the tool calls and results on `branch` that must stay with
-        it."""
+        """Load message `seq` together with its matching tool calls or results on `branch`. They
+        enter a window only together, because providers reject one without the other."""
         near = Branch(branch.around(seq, UNIT_REACH))
         around: list[StoredMessage] = []
         for is_before in (True, False):
@@ -131,9 +130,12 @@ class WindowLoader:
         ]
 
     async def with_late_answers(self, replica: Replica, context: Context, seq: int) -> int:
-        """Advance `seq` past any late answers: answers to an earlier question that were appended
-        directly after message `seq`. The window shows them before that message, so a branch that
-        continues from it must include them."""
+        """Return the seq from which a new branch after message `seq` should really continue.
+
+        A user may send message `seq` while the previous question is still being answered. That
+        answer is then stored after `seq`, but belongs before it. In this case the answer's last seq
+        is returned, so that the new branch keeps the answer.
+        """
         meta, last = context.meta, seq
         while 0 < last < meta.last_seq and meta.tree.parent(last + 1) == last:
             (row,) = await self.histories.stored_messages(replica, context, [(last + 1, last + 1)])
@@ -147,12 +149,11 @@ class WindowLoader:
     async def calls(
         self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
     ) -> tuple[FoundCall, ...]:
-        """Load tool calls that have left the window, with their related messages, because their
-        results have now arrived.
+        """Load tool calls that have left the window, because their results have now arrived and
+        need them.
 
-        Searches the newest `CALL_REACH` messages of the branch. A call that is not found there, or
-        only in an unreadable archive, comes back without messages: an append never fails because of
-        the archive.
+        Searches the branch's newest `CALL_REACH` messages. Returns one entry for each call id,
+        which has no messages if the call was not found or the archive is down.
         """
         await reserve_memory(context.meta.history.size_bytes)
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
@@ -169,9 +170,9 @@ class WindowLoader:
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
-        """Prepare a switch to the branch that ends at message `seq`. The result holds the window
-        that the context had there, with current pins and token counts. See
-        docs/design/windows.md."""
+        """Load what a context needs to continue from message `seq`, as when a user edits a message
+        or goes back to another branch. That is the window as it was at that message, with today's
+        pins and token counts. See docs/design/windows.md."""
         if seq != context.meta.head_seq:
             await replica.load_window(context.id)
         # Checked again, because the head may have moved during the load.
@@ -187,11 +188,11 @@ class WindowLoader:
         seq: int,
         changed: Preamble | None = None,
     ) -> NewHead:
-        """Build the window that ends at message `seq`, under the settings of `meta` and without its
-        hidden messages.
+        """Build the window for a chat that ends at message `seq`, using the settings and the list
+        of hidden messages in `meta`. Await `Replica.load_window` first.
 
         If the settings are being changed, pass the context's new instructions and tools as
-        `changed`. Await `Replica.load_window` first.
+        `changed`.
         """
         past, config = PastWindows(self.histories, replica, context), meta.config
         rules = replica.rules_in_force(self._rules)
@@ -282,7 +283,8 @@ class WindowLoader:
 
 
 def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
-    """Return the window's complete messages that are on `branch`, as stored rows keyed by seq."""
+    """Return the messages on `branch` whose full text the window's `items` already hold, keyed by
+    seq, so that they need not be read from storage."""
     return {
         at: StoredMessage(at, body, encode_info(info))
         for at, (body, info) in whole_messages(items).items()
@@ -304,10 +306,11 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """Replay the appends of these items, compacting after each as `plan` requires.
+    """Simulate appending `items` to an empty window in order, compacting as `plan` requires.
+    Returns None if that changes nothing.
 
-    Returns the resulting window's layout, the seq ranges that left it, and the subset of those that
-    was skipped. Returns None if compaction changes nothing.
+    Otherwise returns the resulting window in its stored form, the seq ranges that were removed, and
+    those of them that the policy's rules skipped.
     """
     # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]

@@ -77,10 +77,12 @@ MESSAGES_AT_ONCE = 1_000
 
 
 class WindowAtMessage(NamedTuple):
-    """The window that ends at a given message, as a fork or a branch switch needs it."""
+    """A window reconstructed as it was at an earlier message, so that the chat can continue from
+    there on another branch or in a fork."""
 
     base_version: int
-    """The version of the stored window that this one was built from; 0 if there was none."""
+    """The version of the stored snapshot from which this window was reconstructed; 0 if it was
+    built from the messages alone."""
     prompt_seq: int
     extents: list[Extent]
     messages: tuple[StoredMessage, ...]
@@ -88,21 +90,23 @@ class WindowAtMessage(NamedTuple):
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
     trimmed_for: Limits | None = None
-    """The limits, such as the budget, under which the window lost content; None if it lost none."""
+    """The budget and other limits for which messages were removed or shortened in this window; None
+    if it is complete."""
     is_refill: bool = False
-    """Whether the caller must still replay the messages' compactions under the requested
-    settings."""
+    """Whether the window was rebuilt from the history for other settings. It may then be too large,
+    and the caller must compact it."""
     too_old: tuple[Range, ...] = ()
     hidden: tuple[Range, ...] = ()
     """The seq ranges that were left out because they are hidden from the model."""
 
 
 class _Changes(NamedTuple):
-    """The later changes that must be applied to a past window before it is used again."""
+    """What has happened since a past window was stored, such as newly hidden messages or new
+    summaries. These changes are applied when the chat returns to that window."""
 
     revised: Sequence[int]
-    """The seqs of messages that were still streaming at the time, and have been saved again
-    since."""
+    """The seqs of the messages that were still streaming when the past window was stored, and have
+    changed since."""
     returning: Sequence[Range]
     """The seq ranges of messages that return to the window, for example because their summary is
     gone."""
@@ -190,15 +194,15 @@ class PastWindows:
         present: Sequence[Extent] = (),
         wanted: Wanted | None = None,
     ) -> WindowAtMessage:
-        """Return the window from the last time that message `seq` ended the active branch, without
-        the messages that `meta` hides.
+        """Reconstruct the window from when message `seq` was last the end of the chat, leaving out
+        the messages that `meta` hides. If no stored window can be used, as after a restore, take
+        the leading system messages and as many recent messages as fit.
 
-        Newer summaries in the `present` window are reused if they cover this branch. `known` holds
-        messages that need not be read again. If the window was compacted under settings other than
-        `wanted`, it is rebuilt from an earlier window and the later messages (see `refills`).
-
-        If a restore has discarded the window, the result is the leading system messages and as many
-        of the branch's newest messages as fit the budget.
+        Args:
+            known: Messages that are already in memory, by seq.
+            present: The current window, whose summaries are reused where they apply.
+            wanted: The settings to build for. If the past window was compacted for other
+                settings, the messages that it lost are brought back (see `refills`).
         """
         if not seq:
             return WindowAtMessage(0, 0, [], ())
@@ -329,8 +333,8 @@ class PastWindows:
         return prompt_seq
 
     def next_known_version(self, version: int) -> int:
-        """Return the first version, from `version` on, whose window was not discarded by a restore
-        or a fork."""
+        """Return the first version, from `version` on, whose window is still stored. Forks and
+        contexts restored from the archive lack some of their past windows."""
         store, context, found = self._replica.store, self._context, self._last_rewrite(version)
         while found is not None and read_rewrite(found.record).last_seq < 0:
             (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
@@ -342,8 +346,9 @@ class PastWindows:
         return info_decoder.decode(row.info).version
 
     def _extents(self, rewrite: RewriteRecord) -> list[Extent]:
-        """Return the complete layout of a stored window, filling in the summaries whose text is in
-        earlier records."""
+        """Return the contents of a stored past window, including the text of its summaries. That
+        text is stored only with the first window that had the summary, so it is fetched from
+        there."""
         others = [
             read_rewrite(record)
             for at in (0, *needed_versions(rewrite))
@@ -354,11 +359,13 @@ class PastWindows:
     async def _base(
         self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
     ) -> tuple[Rewritten, list[Rewritten], list[int]]:
-        """Choose the stored window from which to rebuild a branch's window.
+        """Choose the stored snapshot of a window from which to reconstruct the window of `branch`.
 
-        Returns that record; the later records that were made for other settings, newest first; and
-        the first seq after each record that was skipped because its hidden messages are visible
-        again. That last list contains 0 if the earliest windows are unknown.
+        Returns:
+            - The chosen snapshot.
+            - Newer snapshots that were made for settings other than `wanted`, newest first.
+            - The seq after each snapshot that was skipped because it lacks messages that are
+              no longer hidden. A 0 here means that the oldest snapshots are lost.
         """
         undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         passed, skipped = list[Rewritten](), list[int]()
@@ -389,8 +396,9 @@ class PastWindows:
         return passed[position], passed[:position], skipped
 
     async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
-        """Yield the stored windows of a branch, newest first, from the last time that it was
-        active. A record at version 0 may mark the windows before a restore as unknown."""
+        """Yield the stored snapshots of the window on one branch, newest first, starting from when
+        that branch was last active. After a restore, the oldest may be a placeholder for the lost
+        snapshots."""
         seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
         newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
@@ -407,8 +415,9 @@ class PastWindows:
                 await next_slice()
 
     async def _store_rewrites(self) -> None:
-        """Make sure that all of the context's past windows are in the database. Flushes only if one
-        is pending, because a flush takes longer than the read."""
+        """Wait until all of the context's past windows are written to the database, so that they
+        can be queried."""
+        # Flush only if necessary, because a flush takes longer than the read.
         if any(row[0] == self._context.ordinal for row in self._replica.machine.changes.rewrites):
             await self._replica.flusher.stored()
 
@@ -419,8 +428,8 @@ def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
 
 
 def _uncut(extent: Extent) -> Extent:
-    """Undo any shortening of a message in a window's layout. This also drops its pin, which is
-    restored later."""
+    """If an entry of a stored window is a shortened message, return an entry for the full message
+    instead. The new entry is not pinned, so the caller must restore any pin."""
     return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
@@ -438,9 +447,13 @@ async def _staying(
 def _newer_summaries(
     present: Sequence[Extent], earlier: Sequence[Extent], base_version: int, shared_seq: int
 ) -> list[Summary]:
-    """Return the summaries of the current window that an earlier window can reuse. They must be
-    newer than `base_version`, end by `shared_seq` (where the branches split), and not cut through a
-    summary of the earlier window."""
+    """Return the summaries in the current window that can be kept when the chat goes back to an
+    `earlier` window, as after an edit.
+
+    A summary qualifies if it was made after that window's `base_version`, covers only messages that
+    both branches share (up to `shared_seq`), and does not partly overlap one of that window's own
+    summaries.
+    """
     own = [each for each in earlier if type(each) is Summary]
     return [
         new
@@ -463,7 +476,9 @@ def _with_later(
     rows: Mapping[int, StoredMessage],
     changes: _Changes,
 ) -> list[Extent]:
-    """Return a window's layout after appending the messages in `later` and applying `changes`."""
+    """Bring a stored past window (`extents`) up to date: append the messages in the seq ranges
+    `later`, and apply `changes` such as newly hidden messages. Returns the result in the same
+    stored form."""
     revised, returning, hidden, summaries, covered = changes
     infos = {seq: recent_info(row.info) for seq, row in rows.items()}
     is_changed = revised or returning or hidden.ranges or summaries

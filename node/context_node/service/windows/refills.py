@@ -1,9 +1,9 @@
-"""Helpers for a refill, which rebuilds a window from the history after its settings change.
+"""Helpers for rebuilding a window from the history after its settings change, which is called a
+refill.
 
-The window goes back to its last stored state under the new settings, and the later messages are
-appended as if those settings had always applied. So a model gets its own window back after another
-model was used in between. `PastWindows.at_message` drives this. See "A window follows its settings"
-in docs/design/windows.md.
+Suppose that a chat switches from model A to B and back. The refill starts from the last window that
+was stored for A, and appends the later messages as if A had been used throughout.
+`PastWindows.at_message` drives this. See "A window follows its settings" in docs/design/windows.md.
 """
 
 from bisect import bisect_right
@@ -23,8 +23,9 @@ from context_windows.window.extents import Extent, Listed, Summary, held_ranges
 from context_windows.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000
-"""How far back in the history to look for a reusable window after the settings change: this many
-times the token budget, and at least this many tokens."""
+"""When a context's settings change, the node looks for a past window that suits the new settings.
+It goes back through `REACH_BUDGETS` times the token budget of history, and at least
+`REACH_TOKENS_MIN` tokens."""
 
 MESSAGES_PER_READ = 16
 
@@ -35,8 +36,9 @@ class Wanted(NamedTuple):
     plan: Plan
     limits: Limits
     is_change: bool = False
-    """Whether the context is just switching to these settings. If so, the window that they last
-    produced is preferred to an uncompacted one, because the provider may still have it cached."""
+    """Whether the window is rebuilt because the context's settings are changing. The rebuild then
+    prefers to start from a past window that had the same settings, which may still be in the
+    provider's prompt cache."""
 
     @property
     def reach_tokens(self) -> int:
@@ -59,8 +61,9 @@ class Replacement(NamedTuple):
 
 
 class NewestMessages:
-    """Reads a branch's `messages` lazily, backwards from `head`, and sums the tokens of the
-    `visible` ones. Reads at most about `count_max` messages or `RETURNING_BYTES_MAX` bytes."""
+    """Reads a chat's messages backwards on demand, to find out how many of the newest fit a number
+    of tokens. Only the `visible` ones count. Reads at most about `count_max` messages or
+    `RETURNING_BYTES_MAX` bytes."""
 
     def __init__(
         self,
@@ -119,10 +122,11 @@ def replacements_since(
     stays: Callable[[Summary], bool],
     present: Iterable[Replacement],
 ) -> list[Replacement]:
-    """Collect the summaries that were made after the window `base`, and that `stays` accepts.
+    """Collect the summaries to keep when a window is rebuilt from the older window `base`. These
+    are the summaries made since then for which `stays` returns True.
 
-    They come from the `later` records, oldest first, and from the `present` window. That window
-    alone is not enough: a compaction may have removed some, or it may belong to another branch.
+    They are taken from the current window (`present`) and from the stored windows in between
+    (`later`, oldest first), because the current one may have lost some.
     """
     own, found = [each for each in base if type(each) is Summary], list[Replacement]()
     for new, is_copy in [*_made_in(later), *[(each, True) for each in present]]:
@@ -139,8 +143,9 @@ def replacements_since(
 def without_replaced_entries(
     extents: Iterable[Extent], replacements: Iterable[Replacement], by_hand: Sequence[Range]
 ) -> list[Extent]:
-    """Remove from a window's lists of identifiers and notes the entries for messages that a client
-    discarded by replacing the whole window."""
+    """Remove from a rebuilt window the notes and identifiers that were extracted from messages that
+    a client has since discarded. A client discards messages by replacing the whole window with its
+    own summary; `by_hand` holds the seq ranges that clients have replaced."""
     ranges = [(at.first, at.last) for each in replacements for at in each.summaries]
     whole = [last for first, last in ranges if first == 1 and not without([(1, last)], by_hand)]
     gone, kept = max(whole, default=0), list[Extent]()
@@ -153,8 +158,9 @@ def without_replaced_entries(
 
 
 def _made_in(rewrites: Iterable[Rewritten]) -> Iterator[tuple[Replacement, bool]]:
-    """Yield the summaries whose text is stored in these records, each with a flag that is true if
-    it was only copied there, for example by a branch switch."""
+    """Yield the summaries whose text is stored with these past windows, as (summary, is_copy).
+    `is_copy` is False if a compaction created the summary there, and True if it was carried over,
+    as by a branch switch."""
     for version, record in rewrites:
         made = [at for at in record.extents if type(at) is Summary and at.origin[0] == version]
         for replacement in replacements_in(made, record.extents):

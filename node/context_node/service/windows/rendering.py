@@ -45,11 +45,12 @@ SLICE_BYTES = 48 * 1024
 """How many bytes of messages are rendered before yielding to other requests: about 3 ms."""
 
 THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
-"""Batches of messages above this size are rendered in a thread. A batch grows as long as none of
-its output is final."""
+"""Batches of messages above this size are converted to a provider's format in a thread, so that
+they do not block the event loop."""
 
 UNSENT_MAX = 1000
-"""The most messages that a response's `omitted` lists for never having entered the window."""
+"""Blank messages and unmatched tool results are never sent to the model. This is the most of them
+that a window response lists under `omitted`."""
 
 DIGEST_BYTES = 12
 
@@ -60,7 +61,8 @@ PACKED_BYTES_MIN = 16 * 1024
 """The minimum size of JSON that is worth compressing."""
 
 Prefix = tuple[int, bytes]
-"""The start of a JSON array, as its number of elements and their digest."""
+"""Identifies the first elements of a JSON array, as (count, hash). A client uses it to say which
+messages it already has."""
 
 _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
@@ -78,17 +80,19 @@ class Variant(NamedTuple):
 
     format: str
     model: str | None = None
-    """The model to render for; None for the context's own. It is an alias if `model_family` is
-    set."""
+    """The model to render the window for; None for the context's own. If `model_family` is set,
+    that names the real model, and this is an alias such as a deployment's name."""
     model_family: str | None = None
     is_fitted: bool = False
     references_to: str | None = None
-    """The context's id if files are rendered as references to it; None to inline their contents."""
+    """Set to the context's id if attached files should appear as references, which include that id.
+    None embeds the files' contents."""
     has_segments: bool = True
     has_cache_marks: bool = True
 
     def other_model(self, metadata: WindowMetadata) -> str | None:
-        """The real name of the read's model, unless that is the context's own."""
+        """Return the model that the read asks for, with any alias resolved. Returns None if the
+        read names no model, or the context's own."""
         name = self.model_family or self.model
         return name if name and name != metadata.model else None
 
@@ -98,7 +102,8 @@ class Variant(NamedTuple):
         return self.other_model(metadata) or metadata.model_family or own, self.model or own
 
     def begin(self, metadata: WindowMetadata, preamble: Preamble) -> formats.Writer:
-        """Create a writer for this format and model, positioned at the start of the window."""
+        """Create the converter that turns a window's messages into this format, for this model.
+        `preamble` holds the instructions and tools."""
         model, alias = self.model_names(metadata)
         settings = {name: _decode(json) for name, json in preamble_settings(preamble).items()}
         settings |= {"alias": alias, "cache_marks": self.has_cache_marks}
@@ -118,16 +123,16 @@ class Variant(NamedTuple):
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
-        """Encode the window's metadata as JSON, with its pending tool calls and its last
-        speaker."""
+        """Encode the window's metadata as JSON, adding the tool calls that still await results, and
+        whose message ends the window."""
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]
 
 
 class JsonField(NamedTuple):
-    """A top-level JSON field, such as `tools`, that a patch either leaves alone or replaces
-    entirely."""
+    """A top-level field of a window response, such as `tools`, with its hash. The field is not sent
+    again if the client already has that hash."""
 
     json: bytes
     digest: bytes
@@ -153,13 +158,13 @@ class Elements:
         self.name = name
         self.count = 0
         self._digests = bytearray(_empty_digest(name))
-        """The digests of all prefixes of the array, concatenated, starting with the empty one."""
+        """The hashes of the array's first 0, 1, 2, … elements, concatenated."""
         self._starts = packed_array("I")
         """The byte offset of each element in the array's JSON."""
         self._chunks: list[bytes] = []
         self._chunk_starts = [0]
-        """The byte offset of each chunk in the array's JSON, followed by that of the unfinished
-        chunk."""
+        """The byte offset at which each chunk of the cached JSON begins. The last entry is for the
+        chunk that is still being filled."""
         self._packed_count = 0
         """How many chunks, counted from the first, are compressed."""
         self._chunks_bytes = 0
@@ -176,7 +181,8 @@ class Elements:
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """The digest of the first `count` elements, at most `self.count`."""
+        """Return the hash of the array's first `count` elements. `count` must not exceed
+        `self.count`."""
         start = count * DIGEST_BYTES
         return bytes(self._digests[start : start + DIGEST_BYTES])
 
@@ -209,8 +215,8 @@ class Elements:
         return pieces
 
     def pack(self) -> None:
-        """Compress the chunks that are not yet compressed. Elements added later can still be read
-        without decompressing anything."""
+        """Compress the cached JSON to save memory. Elements added afterwards stay uncompressed
+        until the next call."""
         if len(self._newest) >= PACKED_BYTES_MIN:
             self._end_chunk()
         for number in range(self._packed_count, len(self._chunks)):
@@ -228,8 +234,9 @@ class Elements:
 
 
 class Array:
-    """A JSON array in a response: cached elements, followed by a `rest` that may still change. It
-    becomes invalid when `finalized` grows."""
+    """A JSON array in a window response, such as `messages`. It joins the cached elements
+    (`finalized`) and the newest ones, which may still change (`rest`). Do not use it after more
+    elements were added to `finalized`."""
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
         self.name = finalized.name.encode()
@@ -244,14 +251,15 @@ class Array:
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
-        """Return the prefixes that the next window is likely to share with this array. A new
-        message often changes the last element, but rarely a finalized one."""
+        """Return (count, hash) for a few prefixes of this array. The client sends them back with
+        its next read, so that the node can skip the elements that it already has."""
+        # A new message often changes the last element, but rarely a finalized one.
         counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
     def kept_count(self, prefixes: Sequence[Prefix]) -> int:
-        """Return how many elements the client can keep: the length of its longest matching
-        prefix."""
+        """Return how many leading elements of this array the client already has. `prefixes`
+        describes the client's copy, as (count, hash) pairs."""
         counts = [at for at, digest in prefixes if at <= self.count and self.digest(at) == digest]
         return max(counts, default=0)
 
@@ -264,8 +272,8 @@ class Array:
 
 
 class Document:
-    """A rendered window, which can be sent whole or as a patch. `metadata` is a JSON object with
-    the fields that are sent either way."""
+    """A window as JSON, ready to be sent in full, or as a patch with only what the client lacks.
+    The fields in `metadata` are always sent."""
 
     def __init__(
         self, arrays: Sequence[Array], fields: Mapping[str, JsonField], metadata: bytes
@@ -280,8 +288,12 @@ class Document:
         self.etag = f'"{blake2b(b"".join([*digests, metadata]), digest_size=12).hexdigest()}"'
 
     def render(self, base: str | None) -> tuple[list[bytes], bool]:
-        """Return the response's JSON in chunks, and whether it is a patch. `base` describes the
-        client's copy of the window; if it is None, the response has no `keep` and `base` fields."""
+        """Return the response's JSON in chunks, and whether it is a patch that leaves out what the
+        client already has.
+
+        `base` is the token from the client's previous response, which describes its copy of the
+        window. None means that the client does not use patches.
+        """
         prefixes = _read_base(base) if base else []
         pieces: list[bytes] = [b"{"]
         keep: list[bytes] = []
@@ -313,7 +325,8 @@ class Document:
 
 
 class _Encoded(NamedTuple):
-    """One section of a provider's request, with each field and array element encoded as JSON."""
+    """Some of a window's messages in a provider's format, encoded as JSON, with any top-level
+    fields and the notes on what was omitted."""
 
     fields: dict[str, JsonField]
     elements: Sequence[bytes]
@@ -332,11 +345,12 @@ class RenderedWindow:
         """The whole window after a successful `render`, with placeholders instead of large
         files."""
         self.file_bytes = 0
-        """The total size in base64 of the files that the document's placeholders stand for."""
+        """How many bytes of base64 the window's attached files will add when the response is
+        sent."""
         self._origin: object = None
         self._given_count = 0
-        """How many of this window's items were passed to a writer. After starting over, the first
-        write must include them all."""
+        """How many of the window's items have been passed to the format converter so far. If the
+        conversion starts over, its first batch includes at least this many."""
         self._begin_again()
 
     def _begin_again(self) -> None:
@@ -348,7 +362,8 @@ class RenderedWindow:
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
-        """The keys that identify the file placeholders in the document."""
+        """The keys of the placeholders that stand for attached files in the rendered JSON. Only
+        placeholders with these keys are replaced by file contents when the response is sent."""
         self._finalized_keys: frozenset[str] = frozenset()
         self._finalized_file_bytes = 0
 
@@ -376,9 +391,12 @@ class RenderedWindow:
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """Prepare for a read, and return the index of the first item that `render` needs. Pass a
-        different `epoch` whenever finished messages have changed; that discards the cached
-        output."""
+        """Begin a read, and return the index of the window's first item that is not cached yet.
+        Pass the items from there on to `render`.
+
+        `epoch` must differ from the last call's if the window has changed other than by appends.
+        The cached JSON is then discarded.
+        """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
         # instructions and tools.
@@ -396,11 +414,12 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Render `bodies`, the items from the index that `resume` returned, and set `document`.
+        """Convert the window's uncached messages, `bodies`, to the output format, and put the
+        complete result into `document`. Call `resume` first, to learn where `bodies` must start.
 
-        Only the window's first `sealed_count` items are cached, because later ones may still
-        change. Returns False if earlier output became invalid; the caller must then start again
-        with `resume`.
+        Only the window's first `sealed_count` items are cached, because later ones may still be
+        streaming. Returns False if the new messages invalidate the cached output; the caller must
+        then start again with `resume`.
         """
         self.file_keys = self._finalized_keys
         if self.variant.format == formats.PARTS:
@@ -517,9 +536,11 @@ def may_block(messages: bytes) -> bool:
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
-    """Return the end index of the next batch to render. The batch repeats the bodies [start, end)
-    and adds at least as many bytes again. This doubling keeps the total work linear even if no
-    output is ever final."""
+    """Return the index in `bodies` at which the next batch of messages to render ends.
+
+    The batch begins with `bodies[start:end]`, which could not be cached and must be rendered again.
+    It adds at least as many new bytes, so that this repetition keeps the total work linear.
+    """
     wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
     while wanted > 0 and end < len(bodies):
         wanted -= len(bodies[end])
@@ -552,8 +573,8 @@ def _empty_digest(name: str) -> bytes:
 
 
 def _read_base(base: str) -> list[Prefix]:
-    """Decode a client's `base` into the array prefixes that it holds. A malformed base gives an
-    empty list, so that client gets the whole window."""
+    """Decode the `base` token, by which a client describes its copy of a window, into (count, hash)
+    pairs. A malformed token gives an empty list, so that client gets the whole window."""
     # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
     prefixes = base.partition(".")[0]
     try:

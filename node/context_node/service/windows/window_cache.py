@@ -21,17 +21,19 @@ ENTRY_BYTES = 4_000
 """The estimated fixed memory overhead of a cache entry."""
 
 KEPT_SHARE = 0.25
-"""The share of the cache's maximum size that `WindowCache.release` leaves."""
+"""When the node is short of memory, the window cache shrinks, but not below this share of its
+maximum size."""
 
 
 def items_bytes(window: Window) -> int:
-    """Estimated memory of all items of a window. An entry that refers to them counts them in full,
-    because it keeps them when their context is unloaded."""
+    """Estimate the memory used by a window's messages and other items. A cache entry that refers to
+    them is charged this much, because it keeps them alive even after their context is unloaded."""
     return window.size_bytes + window.original_bytes + ITEM_BYTES * window.count
 
 
 class Fitted(NamedTuple):
-    """A cached window that a read has compacted for a different budget or a newer policy."""
+    """A cached copy of a window that was compacted just for reading, because the read asked for
+    another budget or the policy has changed."""
 
     fitting: Fitting | None = None
     size_bytes: int = 0
@@ -43,7 +45,8 @@ class Recounted(NamedTuple):
 
     model: str = ""
     digest: bytes = b""
-    """The digest of the instructions and tools that `sizes` was counted from."""
+    """A hash of the instructions and tools, to detect when their cached token counts in `sizes` are
+    outdated."""
     sizes: Sizes = Sizes()
     items: Mapping[Item, Item] = {}
     """Maps each item of the window to a copy with this model's token counts."""
@@ -53,20 +56,23 @@ class Recounted(NamedTuple):
 
 @dataclass(slots=True)
 class OtherCount:
-    """A running token count of a window for a model other than the context's own. Each finished
-    message is counted once, and none is kept in memory."""
+    """The token count of a window for a model other than the context's own, used to check that the
+    window fits that model. It is kept between reads, so that only new messages need counting."""
 
     epoch: object = None
     position: int = 0
     tokens: int = 0
-    """The total tokens of the items before `position`."""
+    """The total tokens of the window's items that have been counted so far: the first `position` of
+    them."""
     has_exceeded: bool = False
     digest: bytes = b""
-    """The digest of the instructions and tools that `sizes` was counted from."""
+    """A hash of the instructions and tools, to detect when their cached token counts in `sizes` are
+    outdated."""
     sizes: Sizes = field(default_factory=Sizes)
 
     def exceeds(self, epoch: object) -> bool:
-        """Whether the window was too large before, and has only grown since."""
+        """Return whether the window is known to be too large for the other model without counting
+        again: it was too large last time, and an unchanged `epoch` shows that it has only grown."""
         return self.has_exceeded and epoch == self.epoch
 
 
@@ -81,8 +87,8 @@ class Entry:
     """Identifies the context's state and the budget that were last rendered. A read with an equal
     stamp reuses the output unchanged."""
     epoch: object = None
-    """The value of `Context.epoch` at the last read. While it is unchanged, the window has only
-    grown, so a read renders only the new items."""
+    """The context's `epoch` at the last read: a value that changes when the window is modified
+    other than by appends. While it is the same, a read needs to render only the new messages."""
     other_count: OtherCount = field(default_factory=OtherCount)
     fitted: Fitted = field(default_factory=Fitted)
     recounted: Recounted = field(default_factory=Recounted)
@@ -98,22 +104,24 @@ class WindowCounts:
     """The window cache's counters since the node started, for metrics."""
 
     hits: int = 0
-    """Reads that rendered only new messages, or none."""
+    """The number of window reads that reused cached output, and rendered at most the new
+    messages."""
     writes_from_nothing: int = 0
     patches: int = 0
     evictions: int = 0
 
 
 class WindowCache:
-    """A cache of rendered and fitted windows, which take at most `bytes_max` between reads. They
-    are in memory only. An entry survives when its context is unloaded.
+    """An in-memory cache of windows rendered as JSON, limited to `bytes_max`. An entry survives
+    when its context is unloaded from memory.
 
         entry = cache.entry(shard, context_id, variant)
         ...    # render `entry.rendered`, under `entry.lock`
         cache.account(entry)
 
-    A full cache first compresses windows, the least recently used first. Only then does it drop
-    some."""
+    A full cache first compresses its entries, the least recently used first. Only then does it
+    evict any.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self.size_bytes = 0

@@ -1,11 +1,11 @@
-"""Reads a context's current or past window, optionally compacted for another budget or model.
+"""Reads a context's current or past window, in the format that the client asks for.
 
-A read first builds a `WindowView`, which is independent of the output format. `rendering` converts
-the view's new items and builds the response, and the `WindowCache` keeps the result.
+A read first collects the window and its settings in a `WindowView`. `rendering` then converts the
+messages to JSON. The `WindowCache` keeps that JSON, so the next read converts only the messages
+appended since.
 
-To fit a window means to compact a copy for one read; the stored window does not change. If a read
-names another model than the context's, the window is fitted only if it exceeds that model's budget,
-as counted by that model's tokenizer.
+A read may name another budget or model than the context's. If the window is too large for that, a
+copy is compacted for the read, which is called fitting. The stored window does not change.
 """
 
 import dataclasses
@@ -81,24 +81,23 @@ from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
-"""The most items that a read compacts on the event loop. Larger windows take up to 0.3 s, so they
-go to a thread."""
+"""A read may have to compact a copy of the window, for example for a smaller budget. With more
+items than this, that runs in a thread, because it can take up to 0.3 s."""
 
 GROWTH_MAX = 16
-"""An upper bound on the factor by which a token count can grow under another model. A window that
-would fit even then is not recounted.
-
-Text grows at most threefold, and a page of a PDF twelvefold.
-"""
+"""The most that a window's token count can multiply when another model counts it: text up to 3
+times, and a PDF page up to 12 times. A window that would fit the other model even at this factor
+need not be recounted."""
 
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
-"""The maximum size of the base64 in a response. Compaction keeps a window below it, unless the
-messages that it may not remove are larger."""
+"""The most bytes of attached files, in base64, that a window response may contain. Compaction
+normally keeps a window below this; otherwise the read is refused."""
 
 REWRITES_MAX = 20_000
-"""The most past changes of a window that `explain` reads. Messages that left the window earlier get
-the cause `unknown`."""
+"""To explain why each message has left the window, a read goes back through at most this many
+compactions and other changes. For messages that left earlier, the cause is reported as
+`unknown`."""
 
 
 class WindowView(msgspec.Struct):
@@ -122,7 +121,8 @@ class WindowView(msgspec.Struct):
     """The requested output format, which can affect the token cost of the tools."""
     has_segments: bool = True
     model: str | None = None
-    """The real name of the read's model, if it names one."""
+    """The model that the client wants the window for, with any alias resolved; None if it named no
+    model."""
     needs_refill: bool = False
 
     def copy(self) -> "WindowView":
@@ -159,14 +159,18 @@ class WindowReads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
-        """Return the window in the requested format: whole, as a patch, or without a body if the
-        ETag matches. Raises `VersionConflict` for `if_version`, and the errors of
-        `PastWindows.at_version`."""
+        """Return a context's window in the requested format. A client that describes its cached
+        copy gets only the changes, or no body if its ETag matches.
+
+        Raises `VersionConflict` if `if_version` does not match, and the errors of
+        `PastWindows.at_version` for a past window.
+        """
         replica, _ = await find_context(self.shards, context_id, request.local)
         return await self.read_on(replica, context_id, request)
 
     async def read_on(self, replica: Replica, context_id: str, request: ReadWindow) -> WindowJson:
-        """Read a window from this replica's current state, without waiting for a read barrier."""
+        """Read a window from this replica as it is now. The caller must make sure that the replica
+        is sufficiently up to date."""
         entry = self._cache_entry(replica, context_id, request)
         try:
             context = require_context(replica, context_id)
@@ -218,15 +222,14 @@ class WindowReads(Operations):
     async def _render(
         self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
     ) -> int:
-        """Bring the entry's rendered window up to date for a request, and return its version.
-
-        The loop starts over if the window must first be loaded, if it turns out to be too large for
-        the requested model, or if new messages invalidate the cached output.
-        """
+        """Render the requested window into the cache `entry`, reusing the JSON that is already
+        there. Returns the window's version."""
         model = request.model_family or request.model or ""
         # To see whether the window fits another model, counting its new items is usually enough.
         # Past and explained windows have all their items in memory anyway.
         counts_all = request.at_version is not None or request.explain
+        # Start over if the window must first be loaded, if it turns out to be too large for the
+        # requested model, or if new messages invalidate the cached output.
         while True:
             context = _checked_context(replica, context_id, request.if_version)
             stamp = None if request.explain else _stamp(replica, context, request.budget_tokens)
@@ -367,8 +370,8 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
 async def _with_new_default(
     view: WindowView, replica: Replica, own: Preamble, rules: Rules
 ) -> WindowView:
-    """Apply a new default policy to `view`, which must be a copy. The context itself adopts the
-    policy with its next write."""
+    """Make a read use the cluster's new default policy, although the context itself switches to it
+    only with its next write. This modifies `view`, so pass a copy."""
     machine, meta = replica.machine, view.meta
     meta.config = config = followed_config(meta.config, machine.policies)
     policy = machine.policies.get(config.policy.ref or "")
@@ -416,8 +419,9 @@ async def _past_view(
 async def fitted(
     view: WindowView, budget_tokens: int | None, fitting: Fitting | None
 ) -> tuple[WindowView, Fitting]:
-    """Compact a view by its policy, for `budget_tokens` if given, without changing the stored
-    window. Pass the previous call's `fitting` so that only new items are processed."""
+    """Compact a copy of the window for one read, to fit `budget_tokens` or else the context's
+    budget. Also returns the compaction's state; pass that as `fitting` next time, so that only new
+    messages are processed."""
     plan = view.plan
     if budget_tokens is not None:
         plan = dataclasses.replace(plan, budget=budget_tokens - extra_tokens(view.meta))
@@ -433,8 +437,9 @@ async def fitted(
 
 
 def _after_adoption(meta: ContextMeta, window: Window) -> Window:
-    """Return the window with its whole prefix marked as changed if its policy has new instructions
-    or tools that no write has picked up yet. Otherwise return it unchanged."""
+    """If the policy's instructions or tools have changed since the context's last write, return a
+    copy of the window that is marked as changed from its very start. They precede all messages, so
+    the provider's cached prompt no longer applies. Otherwise return `window` itself."""
     if meta.window.preamble.version is not None:
         return window
     window = window.copy()
@@ -457,8 +462,8 @@ def may_exceed(view: WindowView, model: str | None) -> bool:
 
 
 async def _fits(count: OtherCount, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
-    """Return whether the window fits the budget of `model`. Counts only the items that the running
-    total `count` lacks, and updates it."""
+    """Return whether the window fits the token budget of `model`. `count` holds the token total
+    from earlier reads, and is updated with the messages appended since."""
     if view.epoch != count.epoch:
         count.epoch, count.position, count.tokens = view.epoch, 0, 0
     meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
@@ -481,8 +486,9 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
 async def fitted_to_model(
     view: WindowView, model: str, preparer: MessagePreparer, last: Recounted
 ) -> tuple[WindowView, Recounted]:
-    """Recount a view for `model`, and compact it if it exceeds that model's budget. Pass the
-    previous result as `last`, so that only new messages are processed."""
+    """Count a window's tokens as `model` would, and compact a copy if it exceeds that model's
+    budget. Also returns the counts; pass them as `last` next time, so that only new messages are
+    processed."""
     view, wanted = view.copy(), defaults_for(model, Defaults())
     if (last.model, last.digest) != (model, view.meta.window.preamble.digest):
         sizes = await count_preamble(view.preamble, wanted.tokenizer)
@@ -521,8 +527,8 @@ async def _recounted(
 
 
 def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
-    """Return a copy of a context's record with another model's budget, tokenizer and token
-    costs."""
+    """Return a copy of a context's settings and counters, with the budget and tokenizer of another
+    model (`wanted`). `sizes` holds that model's token counts for the instructions and tools."""
     config = replace(
         meta.config,
         token_budget=wanted.token_budget,
@@ -533,11 +539,10 @@ def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMet
 
 
 def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
-    """Return a copy of a context's record with new token counts for its instructions and tools.
-
-    Upward corrections from a provider's usage reports are kept, because they may stand for tools
-    that every request has. Downward corrections may not hold for another window, and are dropped.
-    """
+    """Return a copy of a context's settings and counters, with `sizes` as the token counts of its
+    instructions and tools."""
+    # Keep upward corrections from a provider's usage reports, because they may stand for tools that
+    # every request has. Downward corrections may not hold for another window.
     extras = tuple(max(0, extra) for extra in meta.window.extras)
     preamble = replace(meta.window.preamble, sizes=sizes)
     return replace(meta, window=replace(meta.window, extras=extras, preamble=preamble))
@@ -556,12 +561,14 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
 
 
 def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
-    """Whether the read will probably render all items of the present window."""
+    """Return whether a read will probably need all of the current window's messages in memory,
+    because it cannot rely on cached output."""
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
 def _is_slow_to_copy(view: WindowView, context: Context) -> bool:
-    """Return whether copying the view would block the event loop to read many items from disk."""
+    """Return whether copying the window would block the event loop, because many of its messages
+    must first be read from disk."""
     return view.window is context.window and context.window.unloaded.unread_count > LONG_ITEMS
 
 
@@ -608,18 +615,19 @@ def _has_tag(if_none_match: str, tag: str) -> bool:
 async def _metadata(
     replica: Replica, context: Context, request: ReadWindow, view: WindowView
 ) -> WindowMetadata:
-    """Compute a read's metadata. For a plain read of the current window this must not suspend,
-    because its view is not a copy."""
+    """Compute the fields of a window response other than its messages, such as the version and the
+    token count."""
     if request.explain:
         return await _explained(replica, context, view)
     if request.at_version is not None:
         return await in_thread(view.metadata)  # It hashes the whole prefix.
+    # Do not await on this path: the view is not a copy, so a write could change it in the meantime.
     return view.metadata()
 
 
 async def _explained(replica: Replica, context: Context, view: WindowView) -> WindowMetadata:
-    """Return the window's metadata with an `explanation` of what became of each message, and why.
-    It is built from the stored records of the window's changes."""
+    """Return the window's metadata with the field `explanation`, which says for each message of the
+    chat whether it was kept, summarized or left out, and why."""
     version, branch = view.version, view.meta.tree.branch(view.head_seq).ranges
     hidden = spans(each for each in view.meta.hidden() if each.version <= version)
     explanation = await in_thread(Explanation, view.window.items, view.last_seq, branch, hidden)
@@ -659,7 +667,8 @@ async def _explained(replica: Replica, context: Context, view: WindowView) -> Wi
 
 
 class _Authorship(msgspec.Struct):
-    """The fields of a message that say who wrote it, and for which window."""
+    """The fields of a stored message that show whether the model wrote it, and which version of the
+    window the model had seen."""
 
     role: str
     seq: int | None = None

@@ -1,12 +1,12 @@
-"""Removes a context's quotes from other contexts after it has deleted or hidden content (H8).
+"""When messages are deleted or hidden, removes the quotes of them from other chats' windows (H8).
+This is called a withdrawal.
 
     async with withdrawals.awaited(replica, [context_id]):
         await replica.propose(purge)      # Records a `Withdrawal` if others may quote it.
 
-Recall can quote one chat in the window of another; removing such quotes is called a withdrawal.
-Every shard first starts rejecting quotes from earlier searches, and then rewrites the windows that
-have any. It also erases messages that were derived from erased ones. The leader of the source's
-shard retries until all shards are done.
+Each shard first blocks quotes from searches that are still running, and then removes the quotes
+that its windows have. It also erases messages that were made from erased ones. The leader of the
+original chat's shard retries until all shards are done.
 """
 
 import asyncio
@@ -36,11 +36,13 @@ from context_node.storage.errors import StorageError
 from context_windows.window.extents import Extent
 
 FINISH_S = 2.0
-"""The interval between background attempts to finish removing quotes of deleted content."""
+"""How often a leader retries removing the quotes of deleted messages from other chats, for example
+after a shard was down."""
 
 SHARDS_AT_ONCE = 2
-"""How many shards a background attempt calls concurrently. It is low because these calls bypass the
-queue that shares the node fairly among requests."""
+"""How many shards are called at once by the background task that removes quotes of deleted
+messages. It is low because these calls do not queue with clients' requests, and could crowd them
+out."""
 
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
@@ -55,7 +57,8 @@ LEFT = (
 
 @dataclass(kw_only=True, eq=False)
 class Withdrawals(Operations):
-    """The operations that remove quotes of deleted or hidden content from other contexts."""
+    """The operations that remove quotes from other chats' windows when the quoted messages are
+    deleted or hidden."""
 
     tenants: Tenants
     erase_derived: Callable[[str, Erased], Awaitable[object]]
@@ -63,14 +66,13 @@ class Withdrawals(Operations):
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
-        """After the block, wait until other contexts no longer quote what these contexts have
-        removed. Raises `OutcomeUnknown` if that fails.
-
-        It also waits if the block raises an `ApiError`, as a retried purge does.
-        """
+        """Wrap a write that may delete or hide messages in these contexts. On exit, wait until no
+        other chat's window quotes those messages, or raise `OutcomeUnknown` if that fails."""
         try:
             yield
         except ApiError:
+            # A retried purge fails with "not found", but must still wait for the first attempt's
+            # quotes to go.
             await self._finish_own(replica, context_ids)
             raise
         await self._finish_own(replica, context_ids)
@@ -84,10 +86,11 @@ class Withdrawals(Operations):
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
     async def confine(self, replica: Replica, context_id: str) -> Context:
-        """Remove any quotes of another tenant's contexts, and return the context (S6).
+        """Remove from a context's window any quotes from another tenant's chats, and return the
+        context (S6). Raises `ContextNotFound`.
 
-        Call this before showing a window, because a new API key with a prefix can split a tenant
-        after the quotes were made. Raises `ContextNotFound`.
+        Call this before showing a window. Tenants are defined by the id prefixes of API keys, so a
+        new key can put two chats into different tenants after one has quoted the other.
         """
         while (context := require_context(replica, context_id)).meta.sharing.received_in:
             own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
@@ -105,8 +108,9 @@ class Withdrawals(Operations):
         )
 
     async def keep_finishing(self) -> None:
-        """Keep retrying the unfinished removals of quotes for the shards that this node leads,
-        until cancelled."""
+        """Keep retrying to remove the quotes of deleted messages from other chats, wherever an
+        earlier attempt has failed. Covers the deletions in the shards that this node leads, and
+        runs until cancelled."""
         while True:
             await asyncio.sleep(FINISH_S)
             for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
@@ -129,7 +133,8 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
-        """Remove the quotes of the withdrawn contexts from every window in one shard."""
+        """Remove from every window in one shard the quotes from the chats named in `withdrawals`,
+        which have deleted or hidden messages."""
         replica = self.shards.replica(shard)
         sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)
         for each in withdrawals:
