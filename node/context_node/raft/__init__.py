@@ -93,7 +93,7 @@ from context_node.raft.errors import ReplicaPanicked as ReplicaPanicked
 # These are plain tuples, as the extension builds them. Most occur once for each entry or message,
 # where one more object would slow down every append.
 EntryId = tuple[int, int]
-"""(index, term) of an entry."""
+"""Identifies an entry of the Raft log as (index, term)."""
 
 CommittedEntry = tuple[int, int, int, bytes]
 """(index, term, `EntryKind`, data) of an entry to apply."""
@@ -112,8 +112,8 @@ ReadState = tuple[int, bytes]
 is applied."""
 
 RecordBounds = tuple[int, int, bool]
-"""Describes a log record: (first index, last index, whether it has a hard state). Both indexes are
-0 if it has no entries."""
+"""A summary of one write to the Raft log: (index of its first entry, index of its last entry,
+whether it also stores the term, vote and commit index). Both indexes are 0 if it has no entries."""
 
 HardStateFields = tuple[int, int, int]
 """Raft's persistent state as a plain tuple: (term, vote, commit index)."""
@@ -142,7 +142,7 @@ class Role(IntEnum):
 
 
 class EntryKind(IntEnum):
-    """The kind of an entry, the third field in `Ready.committed`."""
+    """Whether a Raft log entry holds application data or a change of the group's membership."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -185,11 +185,9 @@ class HardState(NamedTuple):
     commit: int
 
     def merged(self, other: "HardState") -> "HardState":
-        """Return the newer of two hard states of one replica.
-
-        A hard state only grows: the term, the vote from none to one within a term, and the commit
-        index. Raises `ValueError` for two votes in one term (I1).
-        """
+        """Combine two saved versions of a replica's term, vote and commit index, keeping the newest
+        values. Raises `ValueError` if they show two different votes in one term, which Raft forbids
+        (I1)."""
         commit = max(self.commit, other.commit)
         if self.term != other.term:
             newer = max(self, other, key=lambda state: state.term)
@@ -228,8 +226,8 @@ class ConfState:
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
     voters_outgoing: tuple[int, ...] = ()
-    """The voters of the old half of a joint configuration, whose majority is needed too. Empty in a
-    simple configuration."""
+    """During a membership change by joint consensus, the voters from before the change, whose
+    majority is still needed. Empty at all other times."""
     learners_next: tuple[int, ...] = ()
     """Outgoing voters that become learners at the end of the joint configuration."""
     auto_leave: bool = False
@@ -247,8 +245,8 @@ class ConfState:
         return frozenset((*self.voters, *self.learners, *self.voters_outgoing, *self.learners_next))
 
     def encode(self) -> bytes:
-        """The canonical bytes, as `Group` takes and returns them. Raises `ValueError` if an
-        invariant is broken."""
+        """Encode the group's membership as the bytes that `Group` takes. Raises `ValueError` for an
+        invalid membership, such as a replica that is both voter and learner."""
         return encode_conf_state(
             self.voters, self.learners, self.voters_outgoing, self.learners_next, self.auto_leave
         )

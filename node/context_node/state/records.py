@@ -25,8 +25,9 @@ ALWAYS_WRITTEN: Final = {
     "Tree": 6, "Unchanged": 2, "Upload": 6, "Why": 6, "WindowMeta": 9, "WindowRecord": 10,
     "Withdrawal": 3, "Defaults": 8, "Sources": 8,
 }  # fmt: skip
-"""The number of fields that each record had in 0.2, or in the later release that introduced it.
-Add a new record here, and never change a number."""
+"""For each stored struct, how many of its leading fields are always encoded. Fields added later are
+omitted while they have their defaults, so that old and new releases write the same bytes. Add each
+new struct here, and never change a number."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -40,9 +41,9 @@ def record_encoder(kind: Any) -> Callable[[Any], bytes]:
 
 
 def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
-    """Return whether a type contains a record that has gained fields since its first release. Each
-    such record, and each record that contains one, is put into `added` with the defaults of its new
-    fields."""
+    """Search a type recursively for structs that have gained fields since their first release, and
+    return whether there are any. `added` is filled with these structs and those that contain them,
+    each mapped to the defaults of its new fields."""
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind
         found = (

@@ -83,9 +83,8 @@ def window_metadata(
 
 
 def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
-    """The segments of the history: each seq is `live`, covered by a `summary`, or in a `gap`. They
-    are contiguous from 1 to `last_seq`. A message that remains inside a summarized range is
-    live."""
+    """Divide the seqs from 1 to `last_seq` into ranges by how a window represents them: as
+    themselves (`live`), only by a `summary`, or not at all (`gap`)."""
     summaries = (extent for extent in extents if isinstance(extent, Summary))
     covers = sorted({(each.first, each.last) for each in summaries if each.last >= each.first > 0})
     result: list[Segment] = []
@@ -102,8 +101,9 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
 def _fill(
     result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
-    """Append summary and gap segments for the seqs [first, last], none of which is in the window.
-    Return the summarized ranges that extend past `last`."""
+    """Describe the messages [first, last], which are not in the window, by adding segments to
+    `result`: `summary` where a range in `covers` includes them, and `gap` elsewhere. Return the
+    ranges in `covers` that extend past `last`."""
     reached = first - 1
     used = 0
     for start, end in covers:

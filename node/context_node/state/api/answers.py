@@ -16,26 +16,29 @@ from context_node.state.api.fields import Count, Seq
 UNFINISHED: Final = "unfinished"
 ENDING: Final = "ending"
 LEASE: Final = "lease"
-"""The metadata field in which an unfinished answer names its writer's lease."""
+"""The metadata field in which a streaming answer stores the id of its lease. The app's worker that
+writes the answer keeps renewing that lease, to show that it is alive."""
 
 Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 Interruption = Literal["stopped", "failed", "abandoned"]
 """The endings of an answer that the model did not finish."""
 
 LEASE_LEVEL: Final = 3
-"""The cluster feature level from which all nodes support writer leases and streaming of unsaved
-text."""
+"""The feature level (the protocol version that all nodes support) that a cluster needs for two
+features of live answers: leases, which detect a dead writer, and streaming text before it is
+saved."""
 
 LEASE_S: Final = 12
-"""Time without a renewal or a save after which a lease expires."""
+"""The seconds for which the writer of a streaming answer may stay silent. If it neither saves the
+answer nor renews its lease in that time, the lease expires."""
 
 RENEW_S: Final = LEASE_S // 2
-"""How often the writer of an answer renews its lease. This is also the longest that a renewal
-request waits."""
+"""The seconds between the requests by which the writer of a streaming answer shows that it is
+alive. The server holds such a request open for at most this long."""
 
 PIECE_CHARS_MAX: Final = 8192
-"""The maximum length of an answer's unsaved text that is streamed. Any more appears with the next
-save."""
+"""The maximum number of characters that a live answer may stream to its readers between two saves.
+Readers get any further text with the next save."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -44,33 +47,36 @@ class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
     seq: Seq
     offset: Count
-    """The length of the part's saved text, in Unicode code points."""
+    """Where the new text begins: the number of Unicode code points that are already saved in this
+    part of the answer."""
     text: Annotated[str, msgspec.Meta(max_length=PIECE_CHARS_MAX)]
     part: Count = 0
-    """The index of the text or reasoning in the stored message's `parts`."""
+    """Which of the answer's `parts` the new text extends, counted from 0."""
 
 
 class Renewal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Renews the lease on an answer, with the state that its writer last saw. The response waits up
-    to `wait_s` seconds for the lease to end, or for `followed` or `draft_seq` to change."""
+    """A heartbeat from the writer of a streaming answer, which renews its lease (its right to write
+    the answer). `followed` and `draft_seq` repeat the previous response. The server waits up to
+    `wait_s` seconds for either to change, or for the lease to end, before it responds."""
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=RENEW_S)] = 0
     followed: bool = False
     draft_seq: Count = 0
     seq: Count = 0
-    """The newest message of the current turn. The writer sends it because a new leader does not
-    know it."""
+    """The seq of the newest message in the exchange that is being answered. Leases exist only in
+    memory, so a newly elected leader learns this number from the writer."""
 
 
 LeaseStatus = Literal["held", "stopped", "lost"]
 
 
 class LeaseView(msgspec.Struct, frozen=True, gc=False):
-    """The state of a lease."""
+    """Tells the writer of a streaming answer whether it may go on writing, and whether anyone is
+    watching."""
 
     status: LeaseStatus
-    """`stopped`: a user wants the answer to end. `lost`: the lease has expired or was released, or
-    another worker has it."""
+    """Whether the writer of an answer may go on. `held`: yes. `stopped`: a user wants the answer to
+    end. `lost`: the lease has expired or was released, or another worker has it."""
     followed: bool = False
     """Whether anyone is streaming the answer, so that unsaved text is worth sending."""
     draft_seq: Count = 0

@@ -16,9 +16,9 @@ InvalidPolicy = InvalidPolicyError
 
 
 class Unprocessable(ApiError):
-    """The request is well-formed but impossible for this context. The library's
-    `BudgetTooSmallError` has the same code, but is a separate class."""
+    """The request is well-formed but cannot be carried out, such as pinning a hidden message."""
 
+    # The library's `BudgetTooSmallError` has the same code, but is a separate class.
     code = "unprocessable"
 
 
@@ -53,8 +53,8 @@ class ContextTombstoned(ApiError):
 
 
 class VersionConflict(ApiError):
-    """`if_version`, `if_seq` or the check of a range failed. `details` holds the current `version`
-    and `last_seq`."""
+    """The context has changed since the client read it, so a conditional request (`if_version`,
+    `if_seq`) was refused. `details` holds the current `version` and `last_seq`."""
 
     code = "version_conflict"
 
@@ -67,8 +67,8 @@ class SettingsNeeded(ApiError):
 
 
 class VersionGone(ApiError):
-    """The window at this version is not known. After a restore, `details["oldest_version"]` is the
-    oldest known one."""
+    """A client asked for an earlier version of a window that can no longer be reconstructed. If a
+    restore lost that version, `details["oldest_version"]` is the oldest one available."""
 
     code = "version_gone"
 
@@ -92,7 +92,7 @@ class PolicyDeleted(ApiError):
 
 
 class CursorAhead(ApiError):
-    """A stream cursor is beyond the newest seq."""
+    """A client asked to resume an event stream from a seq that the context has not reached."""
 
     code = "cursor_ahead"
 
@@ -110,8 +110,8 @@ class Overloaded(ApiError):
 
 
 class RateLimited(ApiError):
-    """The API key has exceeded its rate limit, or the key or ticket has too many open streams.
-    Nothing was done. `details["retry_after_s"]` is the delay before a retry."""
+    """The client has sent too many requests, or has too many open streams. Nothing was done.
+    `details["retry_after_s"]` is the delay before a retry."""
 
     code = "rate_limited"
 
@@ -157,7 +157,8 @@ class Stale(Unavailable):
 
 
 _STALE = "stale"
-"""The code of `Stale` in the result of a command, and between nodes."""
+"""The internal error code for a command whose context changed after the leader had prepared it.
+Clients see `unavailable` instead."""
 
 BY_RESULT_CODE: Mapping[str, type[ApiError]] = {**BY_CODE, _STALE: Stale}
 

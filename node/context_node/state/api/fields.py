@@ -58,7 +58,7 @@ MESSAGE = {
         {"type": "object", "description": "A message of an SDK."},
     ]
 }
-"""The schema of a message in a request. `new_messages` decodes it, in any format."""
+"""The JSON schema of a message in a request, which may be in our own format or in an SDK's."""
 
 
 Base = Annotated[
@@ -94,6 +94,7 @@ ModelFamily = Annotated[
         description="The real name of `model` if that is an alias, such as `gemma-3-27b-it`.",
     ),
 ]
+# The HTTP handlers check the pattern themselves, so that their error can give an example.
 Retention = Annotated[
     str,
     Meta(
@@ -103,5 +104,4 @@ Retention = Annotated[
         extra_json_schema={"pattern": RETENTION_PATTERN},
     ),
 ]
-"""How long an idle context is kept. The HTTP handlers validate it, so that their error can give an
-example."""
+"""How long a context is kept after its last write, such as `30d` or `forever`."""

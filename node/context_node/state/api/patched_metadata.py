@@ -10,11 +10,12 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 PATCHED_BYTES_MAX: Final = 4 << 20
-"""The maximum total size of a context's changes to message metadata. Forks, backups and the archive
-copy them all at once."""
+"""The maximum total size of the metadata that clients may add to a context's messages after
+appending them. It is limited because a fork or a backup copies all of it at once."""
 
 ROW_BYTES: Final = 64
-"""The fixed overhead counted for each message with patched metadata."""
+"""The bytes of overhead that each message with edited metadata counts towards
+`PATCHED_BYTES_MAX`."""
 
 NO_MEMBERS: Final = b"{}"
 
@@ -24,14 +25,16 @@ class PatchedRow(NamedTuple):
 
     seq: int
     revision: int
-    """The revision of the context that last changed the row."""
+    """The value of the context's change counter (`revision`) when this message's metadata was last
+    edited."""
     members: bytes
     """A JSON object with the complete new value of each changed top-level field, or null for a
     removed field."""
 
 
 def row_bytes(members: bytes) -> int:
-    """Return how much one message's patched metadata counts towards its context's limit."""
+    """Return the bytes that the edits of one message's metadata count towards `PATCHED_BYTES_MAX`.
+    `members` is the JSON of the edited fields."""
     return ROW_BYTES + len(members)
 
 

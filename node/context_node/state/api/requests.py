@@ -19,12 +19,13 @@ TOKEN_BUDGET_MAX = 10_000_000
 MessageName = int | str
 """The seq or the id of a message."""
 Shown = Literal["active", "visible", "all"] | int
-"""Which messages a read returns: the active branch, its messages that are not hidden, all branches,
-or the newest branch that contains a given seq."""
+"""Which messages a read of the history returns, given that edits and regenerated answers make a
+chat branch. `active`: the current branch. `visible`: that branch without hidden messages. `all`:
+every branch. A seq: the newest branch that contains that message."""
 
 FOLLOW_POLICY = 0
-"""A special `token_budget` that removes a context's own budget and ratios, so that its policy's
-apply."""
+"""The value of `token_budget` by which a client resets a context's budget and compaction thresholds
+to those of its policy."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
@@ -32,7 +33,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
 
     messages: Sequence[NewMessage]
     batch: bool = False
-    """Whether the request used the batch form. Its result has more fields."""
+    """Whether the client sent a list of messages instead of a single one. The response to a list
+    has more fields."""
     if_version: int | None = None
     """Append only if the context's `version` has this value when the command is applied."""
     if_seq: int | None = None
@@ -44,24 +46,26 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """The model for the context, if this append creates it."""
     model_family: str | None = None
     parent: MessageName | None = None
-    """The parent of the first new message, or 0 for none. The default is the end of the active
-    branch."""
+    """The seq or id of the message after which to append, or 0 to start the chat over. Naming an
+    earlier message creates a branch. None continues the current branch."""
     replaces: MessageName | None = None
-    """The message to edit or regenerate, as an alternative to `parent`. The first new message
-    becomes its sibling."""
+    """The seq or id of a message that the user edits or regenerates. The new messages take its
+    place on a new branch of the chat. Use either this or `parent`."""
     recall: bool | None = None
-    """Whether to recall earlier messages for the new user message. None lets the policy decide."""
+    """Whether to search for older messages that are relevant to the new user message, and quote
+    them in the window. None lets the policy decide."""
     settings: "CallSettings | None" = None
     """The settings sent with this request. None keeps the settings in force."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
     lease: str | None = None
-    """The id of the writer's lease on the answer. The append is refused if the lease was
-    revoked."""
+    """When a streaming answer is saved, the id of the lease that gives this writer the right to
+    write it. The append is refused if the lease was revoked."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
-    """Switch the active branch. It will end at `message` (`head`), at that message's parent
+    """A request to switch a chat to another of the branches that edits and regenerated answers have
+    created. `relation` says where the chat then ends: at `message` (`head`), at its parent
     (`before`), or at its newest descendant (`through`)."""
 
     relation: Literal["head", "before", "through"]
@@ -115,7 +119,8 @@ class Delta(msgspec.Struct, frozen=True, gc=False):
 
     message_id: str
     base_version: int
-    """The version that the last save of the message has returned."""
+    """The context version that the previous save of this message returned. It identifies the text
+    that this update continues."""
     changes: Sequence[NewText]
     open: bool = True
     window_version: int | None = None
@@ -135,14 +140,15 @@ class PolicyChoice(msgspec.Struct, frozen=True):
 
 
 class PutContext(msgspec.Struct, frozen=True):
-    """Create a context or change its configuration. `None` keeps the present value; at creation it
-    selects the default.
+    """A request to create a context or change its settings. A field that is None keeps its value,
+    or gets the default in a new context.
 
-    `token_budget` in [1, `TOKEN_BUDGET_MAX`]; ratios with 0 < target < trigger <= 1. `metadata`
-    replaces the whole metadata object. A new tokenizer or model counts the window again;
-    `recount` does so in any case, and also for messages with a `token_count` of their own.
-    `model` brings its budget and its tokenizer, unless the context has its own. `instructions` and
-    `tools` are JSON that `formats` can read; no bytes remove the setting.
+    - `token_budget` is in [1, `TOKEN_BUDGET_MAX`], and 0 < `target_ratio` < `trigger_ratio` <= 1.
+    - `metadata` replaces the whole metadata object.
+    - `model` also sets the budget and the tokenizer, unless they were set explicitly.
+    - A new tokenizer or model makes the node count the window's tokens again. `recount` forces
+      that, even for messages whose `token_count` came from the client.
+    - `instructions` and `tools` are JSON in any supported format. Empty bytes remove them.
     """
 
     token_budget: int | None = None
@@ -158,15 +164,18 @@ class PutContext(msgspec.Struct, frozen=True):
     instructions: bytes | None = None
     tools: bytes | None = None
     default_metadata: Mapping[str, Any] | None = None
-    """Fields that the metadata gets if it lacks them."""
+    """Default values for the context's metadata. Each field is added only if it is missing."""
     retention: str | None = None
     """How long the context is kept without a write. An empty string removes the setting."""
 
 
 class CallSettings(msgspec.Struct, frozen=True):
-    """Settings sent with an append or a read. They override the context's own settings until
-    another request sends different ones, and become its own only if this request creates it.
-    `retention` and `default_metadata` are always permanent."""
+    """Settings, such as the model and budget, that a client sends along with an append or a read.
+    They override the context's permanent settings until another request sends different ones.
+
+    If the request creates the context, they become permanent. `retention` and `default_metadata`
+    always do.
+    """
 
     given: PutContext | None = None
     """The settings, or None if the request sent only their `hash`."""
@@ -186,18 +195,21 @@ class Usage(msgspec.Struct, frozen=True):
 
     input_tokens: int
     used_tokens: int | None = None
-    """Our own token count for the reported window, or None to use the current window's."""
+    """The store's own token count for the window that was sent to the model, to compare with the
+    provider's count. None means the count of the current window."""
     key: str | None = None
     is_sum: bool = False
-    """Whether the provider says that it counted several passes of the model."""
+    """Whether the provider's `input_tokens` is a sum over several passes of the model, and so does
+    not measure a single window."""
 
 
 class Compact(msgspec.Struct, frozen=True):
-    """Rewrite the window by hand (docs/using/windows.md, "Summaries").
+    """A client's request to replace messages in the window, usually by a summary
+    (docs/using/windows.md, "Summaries").
 
-    The replacement takes the place of the messages `covers` (from_seq, to_seq; inclusive), or of
-    all messages up to `through_seq`, or of the whole window. `rebuild` rebuilds the window from the
-    history instead; it excludes all other fields except `if_version`.
+    `replacement` replaces the inclusive seq range `covers`, or everything up to `through_seq`, or
+    by default the whole window. With `rebuild`, the window is instead built again from the history,
+    and only `if_version` may be given too.
     """
 
     replacement: Sequence[NewMessage] = ()
@@ -206,8 +218,8 @@ class Compact(msgspec.Struct, frozen=True):
     if_version: int | None = None
     rebuild: bool = False
     replace_system: bool = False
-    """Whether system messages in the replacement become the new system prompt, instead of user
-    messages. It applies only without `covers`."""
+    """When a client replaces the window from its start, whether the system messages that it sends
+    become the new system prompt. If not, they are turned into user messages."""
     key: str | None = None
     if_incarnation: int | None = None
     """If set, the request fails if the context has been purged and created again since this value
@@ -230,7 +242,8 @@ class Fork(msgspec.Struct, frozen=True):
 
 
 class PreviewPolicy(msgspec.Struct, frozen=True):
-    """Try settings on a conversation: on `messages`, or on the stored one if there are none."""
+    """A request to simulate the windows that new settings would give, without changing anything. It
+    replays `messages`, or the stored conversation if `messages` is empty."""
 
     settings: PutContext
     messages: Sequence[NewMessage] = ()
@@ -260,8 +273,8 @@ class ListContexts(msgspec.Struct, frozen=True):
 
 
 class PutPolicy(msgspec.Struct, frozen=True):
-    """Create or replace a named policy. `None` leaves the budget, ratios or tokenizer to the
-    cluster's defaults. `instructions` and `tools` as in `PutContext`."""
+    """A request to create or replace a named policy. A budget, ratio or tokenizer of None means the
+    cluster's default. `instructions` and `tools` are JSON, or empty for none."""
 
     strategy: str
     config: Mapping[str, Any] = {}

@@ -1,6 +1,6 @@
-"""Results of the state machine. Idempotency keys store them, for retries.
+"""The results that applying a command can return. Their fields are named as in the HTTP API.
 
-Field names are those of the HTTP API.
+A result is stored under the request's idempotency key, so that a retry gets the same result.
 """
 
 from typing import Any
@@ -11,9 +11,12 @@ from context_node.state.api.searches import RecallResult
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
-    """Result of an append. `forced`: the window exceeded its budget, so messages were evicted
-    although the policy leaves that to the client (W1). `budget` has the token budget and the
-    tokenizer of the context, if the append may create it."""
+    """The result of an append: the seqs of the new messages, and the context's new version.
+
+    `forced` means that messages had to be evicted to keep the budget, although the policy leaves
+    compaction to the client (W1). `budget` is the context's (token budget, tokenizer), and is set
+    if the request allowed creating the context.
+    """
 
     first_seq: int
     last_seq: int
@@ -22,18 +25,20 @@ class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     forced: bool = False
     budget: tuple[int, str] | None = None
     recall: RecallResult | None = None
-    """What was recalled for the new user message, or None if recall was off."""
+    """Which older messages were found and quoted in the window to help answer the new user message.
+    None if that feature is off."""
 
 
 class Rewritten(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Result of a compact, pin or unpin."""
+    """The result of a command that edits a window, such as pinning a message: the context's version
+    afterwards."""
 
     version: int
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Result of a PUT or PATCH of a context, and of a PUT of a policy. For a policy, `version` and
-    `revision` are its generation."""
+    """The result of creating or updating a context or a named policy. A policy has only one change
+    counter, which is given as both `version` and `revision`."""
 
     created: bool
     version: int

@@ -1,4 +1,5 @@
-"""The requests and results of searches, the settings of recall, and what an append reports."""
+"""Types for searching messages, and for recall, which quotes relevant older messages in the window
+when a user asks a question."""
 
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal, get_args
@@ -13,7 +14,8 @@ messages, `partial` for some, and `unavailable` if the model failed or timed out
 
 
 def least_coverage(parts: Iterable[Coverage]) -> Coverage:
-    """Combine the embedding coverage of several partial searches, by taking the worst."""
+    """Return how fully a search used embeddings, given that status for each of its sub-searches.
+    The worst status wins: `complete` and `partial` give `partial`."""
     return max(parts, key=get_args(Coverage).index, default="off")
 
 
@@ -47,7 +49,8 @@ class Hit(msgspec.Struct, frozen=True):
 
 
 def bare_hit(context_id: str, seq: int, score: float) -> Hit:
-    """A hit whose message has not been read."""
+    """Return a search result with only the message's location and score, without its role, snippet
+    or time."""
     return Hit(context_id, seq, score, role=None, snippet=None, highlights=[], inserted_at=None)
 
 
@@ -66,17 +69,17 @@ PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
 
 
 class Source(msgspec.Struct, frozen=True):
-    """Identifies a message in a context. A fact in a profile may come from this message or any
-    earlier one."""
+    """A message from which something was copied or learned. As the source of a remembered fact
+    about a user, it stands for the whole conversation up to that message."""
 
     context_id: str
     seq: Seq
 
 
 class ProfileEntry(msgspec.Struct, frozen=True):
-    """A fact about a user. `sources` lists the contexts in which this fact or an earlier version
-    was written, each with its newest message at that time. The fact is erased if one of these
-    contexts is purged, or a message up to that one is erased."""
+    """A remembered fact about a user. `sources` lists the chats in which the fact was written or
+    corrected, each with the seq that the chat had reached. Purging such a chat, or erasing a
+    message up to that seq, erases the fact too."""
 
     id: Seq
     text: str
@@ -104,25 +107,29 @@ Skipped = Literal[
     "search_off",
     "search_failed",
 ]
-"""Why nothing was recalled. `not_needed`: the window has all messages or, with `auto`, a good
-enough match. `no_match`: nothing outside the window matches. `no_room`: the messages that must stay
-fill the budget. The other values mean that the search failed or is off."""
+"""Why no older messages were quoted in the window for a user's question. `not_needed`: the window
+already has all messages, or a good enough match. `no_match`: nothing outside the window matches.
+`no_room`: the messages that must stay fill the budget. The other values mean that the search failed
+or is off."""
 
 TOKENS_MAX = 32_000
-"""The maximum tokens that one recall may add to a window. The quotes are stored in the context's
-record."""
+"""The maximum tokens of older messages that may be quoted in a window for one user question. It is
+limited because the quotes are stored with the context."""
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Brings back messages that have left the window, as a block of at most `tokens` before a
-    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
-    the default: if the best match outside the window scores more than `ratio` times as much as
-    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
-    budget of 8,000 on.
+    """Settings for recall: when a user writes, the store searches the messages that have left the
+    window, and quotes the best matches before the user's message.
 
-    With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
-    have the same value there. The first question also gets that user's profile.
-    A context with the metadata `"memory": false` stays out."""
+    `tokens` limits the quotes, and by default follows the budget. `when` is `always`, `asked` (only
+    for an append with `recall=true`) or `auto`, the default. `auto` recalls if the best match
+    outside the window scores more than `ratio` times the best match inside. `ratio` defaults to
+    1.5, or to 1 for budgets of 8,000 and more.
+
+    `scope` names a metadata field, such as `user`. Contexts with the same value in that field are
+    searched too, and a chat's first question also gets the facts remembered about that user. A
+    context opts out with the metadata `"memory": false`.
+    """
 
     when: When | None = None
     tokens: Annotated[int, msgspec.Meta(ge=64, le=TOKENS_MAX)] | None = None
@@ -131,8 +138,9 @@ class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The messages that were recalled for the question, and the size of their block. If there is
-    none, `skipped` says why. Only for a key with the scope `read`."""
+    """The older messages that an append has quoted in the window to help answer the user's
+    question, and their size in tokens. If there are none, `skipped` says why. Returned only to API
+    keys with the scope `read`."""
 
     seqs: tuple[Seq, ...]
     tokens: Count
@@ -142,8 +150,8 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
     other_contexts: tuple[str, ...] = ()
     """The ids of the other contexts from which messages were quoted."""
     partial: bool = False
-    """Whether some of the scope was not searched, because a shard was slow or unavailable, or
-    because the user's other contexts kept changing."""
+    """Whether some of the user's other contexts could not be searched, because they kept changing
+    or their shard was slow or unavailable."""
     profile: Literal["added", "no_room"] | msgspec.UnsetType = msgspec.UNSET
     """Whether the user's profile was added to the window. It is added whole or not at all."""
 

@@ -57,8 +57,9 @@ class PolicyView(msgspec.Struct, frozen=True):
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """The newest run of a `summarize` or `webhook` policy. A `running` one ends at `until`.
-    `failures` counts those since the last success; until `retry_at` no run begins."""
+    """The status of a context's latest call to its summarizer or webhook. A `running` call times
+    out at `until`. `failures` counts the failed calls since the last success, and the next call
+    waits until `retry_at`."""
 
     state: Literal["running", "done", "failed"]
     covers: list[Seq]
@@ -69,12 +70,15 @@ class CompactionView(msgspec.Struct, frozen=True):
 
 
 class ContextView(msgspec.Struct, frozen=True):
-    """A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
-    `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
-    creation of one context return its own `instructions` and `tools`. Without the scope `read`
-    these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
-    first user message with text. `last_message_at` is null without messages. The other settings
-    are those of the last call, for which the window is made."""
+    """A context's settings, counters and times. The settings are those in force, which the last
+    call may have overridden.
+
+    `used_tokens` is the size of the window, including `instructions_tokens` and `tools_tokens`.
+    `preview` is the start of the first user message with text. `last_message_at` is null without
+    messages. `instructions` and `tools` are returned only when you get, put or create a single
+    context. For an API key without the scope `read` they are absent, `metadata` is empty, and
+    `preview` is null.
+    """
 
     id: str
     status: Literal["active", "tombstoned"]
@@ -116,8 +120,8 @@ class ContextView(msgspec.Struct, frozen=True):
     cleared_seq: Count | UnsetType = UNSET
     """The seq up to which clearing the context has hidden messages from the model."""
     withheld_seq: Count | UnsetType = UNSET
-    """The user's other contexts cannot recall the messages up to this seq, because a fact in the
-    profile was forgotten or replaced."""
+    """Messages up to this seq are never quoted in the user's other chats, because they may mention
+    a remembered fact that has since been deleted or corrected."""
 
 
 class StoredContext(NamedTuple):
@@ -154,8 +158,8 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     retention: Retention | UnsetType = UNSET
     recall: Recall | UnsetType = UNSET
     retention_begins_at: Timestamp | UnsetType = UNSET
-    """The end of the grace period in which `retention` does not purge contexts that existed before
-    it was set."""
+    """When the policy's `retention` starts to purge contexts that already existed when it was set.
+    The delay leaves time to undo a mistake."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,12 +176,13 @@ class Page:
     next: int | None
     """The newest seq of the page, if there are newer messages."""
     siblings: dict[int, list[int]]
-    """For each message on the page that has alternatives, the seqs of all messages with the same
-    parent."""
+    """For each message on the page that was edited or regenerated, the seqs of all its variants,
+    including its own."""
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """A range of the history: `live` in the window, replaced by a `summary`, or a `gap`."""
+    """A range of messages, and how the window represents them: as themselves (`live`), by a
+    `summary`, or not at all (`gap`)."""
 
     type: Literal["live", "summary", "gap"]
     from_seq: Seq
@@ -185,10 +190,13 @@ class Segment(msgspec.Struct, frozen=True):
 
 
 class Explained(msgspec.Struct, frozen=True):
-    """What became of a range of messages. `version` is that of the rewrite which led to this state,
-    `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-    is quoted in the block before the message `question_seq`. The window's list has the
-    `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them."""
+    """Explains why a range of messages is in the window, or missing from it.
+
+    The messages got their `state` at `version`. `reason` names the exceeded limit or the request
+    that caused this. A `recalled` message is quoted before the user message `question_seq`.
+    `identifiers` and `notes` are what the window still keeps of these messages, and `saved_tokens`
+    is what compressing them has saved.
+    """
 
     from_seq: Seq
     to_seq: Seq
@@ -202,7 +210,8 @@ class Explained(msgspec.Struct, frozen=True):
 
 
 class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
-    """The properties of a window in every format."""
+    """The fields that describe a window in a response, such as its version and token count. They
+    are the same for every message format."""
 
     version: Version
     last_seq: Count
@@ -220,8 +229,8 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """The version at which the window last changed other than by growing at its end, or 0 if it
     never has."""
     rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
-    """The ranges of messages whose preceding content has changed since the model wrote them, as
-    [first seq, last seq, version]."""
+    """The messages whose stored reasoning may be invalid, because the window before them changed
+    after the model wrote them. Each entry is [first seq, last seq, version of the change]."""
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -230,30 +239,35 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] | UnsetType = UNSET
     explanation: list[Explained] | UnsetType = UNSET
     stale_thinking: list[Seq] | UnsetType = UNSET
-    """Only with an explanation: the messages whose thinking the model would reject, because the
-    messages before them have changed. Every format but `parts` already leaves it out."""
+    """The seqs of the messages whose reasoning the model would reject, because the messages before
+    them have changed. Every format except `parts` already omits that reasoning. Present only if you
+    read with `explain`."""
     cache_breakpoints: str | UnsetType = UNSET
-    """Only with an explanation: the kind of cache breakpoints that the model takes, such as
-    `anthropic`."""
+    """Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`.
+    Present only if you read with `explain`."""
     instructions_tokens: Count | UnsetType = UNSET
     tools_tokens: Count | UnsetType = UNSET
     base: str | UnsetType = UNSET
-    """Only in a patch: identifies the resulting window. Send it as `base` with your next read."""
+    """Identifies this window. Send it as `base` with your next read to get only what has changed.
+    Present only if this request had a `base` too."""
     keep: dict[str, int | bool] | UnsetType = UNSET
-    """Only in a patch: the fields to reuse from the window that you have. A number means that you
-    keep that many leading elements and append those in the patch. `true` means that the field is
-    unchanged and was not sent."""
+    """If you asked only for the changes since your last window, what to reuse from each field of
+    that window. A number means: keep that many leading elements, and append those in this response.
+    `true` means that the field is unchanged and was not sent."""
 
 
 class WindowJson(msgspec.Struct, frozen=True, array_like=True):
-    """A window or a patch, with the window's ETag."""
+    """The encoded response to a read of a window, with its ETag. It has either the whole window, or
+    only the changes since the client's last read."""
 
     pieces: list[bytes] | None
-    """The JSON, not joined because it may be large. None if the caller has this ETag."""
+    """The response's JSON in chunks, which avoids copying a large window. None if the client's ETag
+    shows that it already has this window."""
     etag: str
     version: int
     file_keys: frozenset[str] = frozenset()
-    """The keys that identify the file placeholders in `pieces`; see `file_stubs`."""
+    """The JSON has placeholders where the content of files belongs. Only those marked with one of
+    these keys are real placeholders; see `file_stubs`."""
 
     @property
     def body(self) -> bytes | None:
@@ -290,8 +304,9 @@ class PolicyPreview(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame of a stream. `event` is message, delta, branch, context, compaction, tombstoned,
-    purged or gap; `seq` is set for the first three; `data` is JSON."""
+    """One server-sent event for a client that follows a context. `event` is its type: message,
+    delta or branch, which have a `seq`, or context, compaction, tombstoned, purged or gap. `data`
+    is JSON."""
 
     event: str
     seq: int | None

@@ -1,8 +1,9 @@
 """Appends messages to the history and the window, and compacts the window if necessary.
 
-A message is open if it has an unfinished UI part or was appended with `open` (`open_messages`). An
-append with the id of an open message replaces it by a new revision. If the message is the last in
-the window, that costs as little as an append. Otherwise it rewrites the window.
+A streaming answer is saved by appending it repeatedly under the same id. It can be updated in this
+way while it is *open*: appended with `open`, or with an unfinished AI SDK part. Updating the
+window's last message is as cheap as an append, but updating an earlier one works on the whole
+window.
 """
 
 import re
@@ -81,13 +82,15 @@ from context_windows.window.synthetic_items import MarkerItem, list_entries
 from context_windows.window.units import link
 from context_windows.window.window import Window
 
+# Replicas must agree on this value, which is part of revision 1 of the state machine.
 QUESTIONS_MAX = 8
-"""The number of recent user messages whose versions a context remembers, to place answers that
-arrive out of order. Part of revision 1 of the state machine."""
+"""The number of recent user messages for which a context remembers when they arrived. If a user
+writes again before the answer comes, this tells which message the answer belongs to."""
 
 PREVIEW_CHARS_MAX = 100
 _PREVIEW_READ_CHARS_MAX = 4_096
-"""Number of characters that are read from a text to make its preview."""
+"""How many characters of a chat's first user message are examined to make the short preview for
+lists of chats."""
 _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
@@ -96,32 +99,33 @@ class Growth(NamedTuple):
     it."""
 
     rows: list[IdRow]
-    """The id rows of the append's first messages, which are already in the history."""
+    """The stored seq, version and content hash of each message that the append sends again."""
     position: int | None
     """The position in `rows` of the revised message. None if the append only adds messages."""
 
 
 class Thinking(NamedTuple):
-    """Which windows a model had read when it wrote an open message.
+    """Tracks whether the window has changed since the model wrote the parts of an unfinished
+    answer.
 
-    A part is *overtaken* if the window has changed since the model wrote it. Claude refuses
-    overtaken reasoning (`messages.rewrites`).
+    An agent's answer can span several model calls, with a compaction in between. Claude refuses
+    reasoning that was written before such a change. We call those parts *overtaken*.
     """
 
     window_version: int
     """The version of the newest window that the model read."""
     overtaken_call: str | None = ""
-    """The tool call id of the last part that the model wrote for an outdated window, or "" if there
-    is no such part. None if that part has no call id, in which case all parts count as outdated."""
+    """If the window changed in the middle of an answer, the tool call id of the last part written
+    before the change. "" means that no part is outdated. None means that the last outdated part has
+    no call id, so all parts count as outdated."""
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """Return how many leading parts of an updated message were written for an outdated window.
-
-        The boundary is found by tool call id, not by position, because an app may omit reasoning
-        parts from one revision and include them in the next.
-        """
+        """Return how many leading parts of an answer the model wrote before the window was changed,
+        for example by a compaction. Their reasoning is no longer valid."""
         if self.overtaken_call == "":
             return 0
+        # Find the boundary by tool call id, not by position, because an app may omit reasoning
+        # parts from one save and include them in the next.
         ids = [part.call_id for part in message.parts]
         return next(
             (
@@ -189,8 +193,9 @@ def _create_context(state: ShardState, index: int, command: AppendMessages) -> C
 
 
 def _branch_off(state: ShardState, context: Context, command: AppendMessages) -> CommandOutcome:
-    """Append after a message that may not be the newest. If that message is not the head of the
-    active branch, switch to it first. The switch gets its own version."""
+    """Append messages after an earlier message, as when a user edits a question or regenerates an
+    answer. If the chat does not currently end at that message, first switch to its branch, which
+    increments the context's version once more."""
     meta, switch = context.meta, None
     if command.parent is not None:
         switch = prepare_switch(state, context, command.parent, command.rules)
@@ -257,8 +262,9 @@ def _revise(
 
 
 def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
-    """Return an unfinished message's state before an update, and the window to put the update into.
-    If the message ends the window, that is a copy without it."""
+    """Prepare to update a streaming message. Return the message's state so far, and the window to
+    put the update into. If the message is last in the window, the returned window lacks it, so that
+    the update can simply be appended."""
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
     assert opened is not None
@@ -293,7 +299,9 @@ def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", W
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
-    """Raise `Stale` unless the leader has searched the history for all `missing` tool calls."""
+    """Check an append of tool results whose calls (`missing`) are not in the window. Raise `Stale`
+    if the leader has not looked these calls up in the history, so that it does so and tries
+    again."""
     if not {found.call_id for found in command.found}.issuperset(missing):
         raise Stale("A tool call has left the window.", calls=missing)
 
@@ -327,21 +335,23 @@ class FormerRevision(NamedTuple):
     thinking: Thinking
     is_pinned: bool
     is_at_end: bool
-    """Whether the message was last in the window. If so, it has been removed, and its update is
-    appended."""
+    """Whether the message being updated was last in the window. In that case the update removes the
+    old content and appends the new."""
     is_in_window: bool
     """Whether the updated message belongs in the window."""
     is_rewritten: bool
     """Whether the update changes the window anywhere but at its end."""
     items: int
-    """By how many items the window shrank when the message was taken out."""
+    """The number of window items that were removed with the message's old content, to make way for
+    its update."""
     shortened: MessageItem | None
-    """The message as the window had it, if parts of it were truncated or dropped there."""
+    """If compaction had truncated or dropped parts of the message, that shortened form, so that the
+    update can be shortened in the same way."""
 
 
 class Resent(NamedTuple):
-    """The leading messages of an append that were already in the history. `tokens` counts the
-    unchanged ones."""
+    """The seq range of the messages that an append sent again, although they were already stored.
+    `tokens` is the size of those that it did not change."""
 
     first_seq: int
     last_seq: int
@@ -357,7 +367,8 @@ def _carry_out_append(
     resent: Resent | None = None,
 ) -> CommandOutcome:
     """Add the messages of a validated append, compact the window, and return the result. `late` has
-    the seqs of tool calls that were brought back for their results."""
+    the seqs of evicted tool calls that were put back into the window because this append has their
+    results."""
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
@@ -435,8 +446,9 @@ def _add_messages(
     former: FormerRevision | None,
     late: list[int],
 ) -> list[MessageItem]:
-    """Add the command's messages to the history and the window. `late` is extended with the seqs of
-    tool calls and answers that are affected by an out-of-order arrival."""
+    """Add an append's messages to the history and the window, and return their window items. If a
+    tool result or an answer must be inserted before the window's end, the affected seqs are added
+    to `late`."""
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
     # An imported chat is dated by its first message, not by the import.
@@ -485,7 +497,9 @@ def _charge(
     message: PreparedMessage,
     former: FormerRevision | None,
 ) -> None:
-    """Add the usage of a message to the ledger, before the message joins the window."""
+    """Add the tokens that a provider billed for a message to the usage statistics. Call this before
+    the message is added to the window, because the savings are estimated from the window that the
+    model read."""
     usage = message.usage
     assert usage is not None
     at_ms = min(message.at_ms or state.clock_ms, state.clock_ms)
@@ -498,8 +512,9 @@ def _charge(
 
 
 def _saved_tokens(context: Context, billed: int, own: int) -> int:
-    """Estimate how many tokens a model call saved compared with sending the whole visible history.
-    `billed` is its input, and `own` is the size of its answer as stored so far."""
+    """Estimate how many input tokens a model call saved by getting the window instead of the whole
+    chat. `billed` is the provider's count of input tokens. `own` is the tokens of the answer that
+    are already stored, which were not input."""
     meta, preamble = context.meta, extra_tokens(context.meta)
     window = whole = context.window.tokens - own
     if meta.window.trimmed_for:
@@ -520,8 +535,8 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: FormerRevision | None, late: list[int]
 ) -> None:
-    """Finalize overdue unfinished messages, and record which earlier messages the append has
-    changed (W6)."""
+    """After an append, finalize any streaming messages that are overdue, and record which earlier
+    messages have changed, so that a summary of their old content is refused (W6)."""
     meta = context.meta
     if meta.opened and meta.opened[0].seq < meta.last_seq:
         context.seal_overdue(state.clock_ms)
@@ -543,7 +558,9 @@ def _note_extension(
     former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
-    """Update a window's stored form and stable prefix after an append that changed only its end."""
+    """Do the bookkeeping for an append that only added messages at the window's end: update the
+    list of message ranges that is saved for the window, and store a snapshot if the history alone
+    could not reproduce it."""
     meta, window, first_seq = context.meta, context.window, added[0].seq
     context.note_joined(items_before, 0 if former is None else former.items)
     if first_seq == 1 and (former is None or window.stable_seq):
@@ -666,8 +683,8 @@ def _undo_former_revision(
 
 
 def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
-    """Set the context's preview from this user message. If an earlier message gave the preview, it
-    stays, unless this message is an edit of that one. A message without text gives no preview."""
+    """Use the start of a user message as the preview that labels the chat in lists. Only the first
+    user message with text, or an edit of that message, sets the preview."""
     tree, former = meta.tree, meta.history.preview.seq
     if 0 < former < seq and not (tree.parents and tree.parent(seq) == tree.parent(former)):
         return
@@ -682,9 +699,10 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 def _window_version_fields(
     version: int, message: PreparedMessage, former: FormerRevision | None
 ) -> bytes:
-    """Return the extra JSON fields that say which window an answer was written for
-    (`window_version`), and how many of its parts are outdated (`overtaken`). `version` is the
-    context's version after the append."""
+    """Return the JSON fields to store with an answer so that outdated reasoning can be detected
+    later. `window_version` is the version of the window that the model read, and `overtaken` counts
+    the leading parts written before that window changed. `version` is the context's version after
+    the append."""
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
     if answered is None:
@@ -731,8 +749,8 @@ _revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
-    """Return which window an unfinished answer was written for, and which of its parts are
-    outdated. `own` has the answer's items in the window."""
+    """Return which version of the window the model read for an unfinished answer, and up to which
+    part the answer predates a change of that window. `own` has the answer's items in the window."""
     if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
     revision = _revisions.decode(item.original)
@@ -743,11 +761,10 @@ def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thi
 
 
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:
-    """The window without its newest message, `seq`, and whether the removal changed the window
-    before its end.
+    """Remove the newest message, `seq`, from a window so that its update can be appended. Return
+    the new window, and whether earlier items changed too, as when a tool call loses its result.
 
-    If the message had results for calls in other messages, these calls wait again or get a marker.
-    Only `window.recent` is searched, so call `unload_closed` first.
+    Call `window.unload_closed` first, because only `window.recent` is searched.
     """
     items, unloaded = window.recent, window.unloaded.totals.count
     before = window.count_before(seq) - unloaded

@@ -33,12 +33,12 @@ def use_archive(state: ShardState, command: UseArchive) -> None:
 
 
 def note_archived(state: ShardState, command: NoteArchived) -> None:
-    """Advance each context's archive position, and delete the local messages that are no longer
-    needed. Reports for an earlier context with the same id are ignored. Versions, revisions and
-    times do not change."""
+    """Record how much of each context the archive now has, and delete the local copies of messages
+    that are no longer needed. The contexts' versions, revisions and times do not change."""
     gone: dict[int, list[tuple[int, int]]] = {}
     for reached in command.archived:
         context = state.contexts.get(reached.context_id)
+        # The report may be about a purged context whose id has been reused.
         if context is None or context.meta.incarnation != reached.incarnation:
             continue
         meta = context.meta

@@ -28,9 +28,10 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import SYSTEM_ROLES
 from context_windows.window.window import Window
 
+# Replicas must agree on this value, which is part of revision 1 of the state machine.
 WAITING_CALLS_MAX = 1_000
-"""The maximum number of tool calls in a context that may wait for results, since revision 1 of the
-state machine."""
+"""The maximum number of tool calls in a context that may wait for their results. Such calls cannot
+be evicted, so they need a limit of their own."""
 
 
 def check_active(context: Context) -> None:

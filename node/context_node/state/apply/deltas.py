@@ -1,9 +1,11 @@
 """Applies deltas: updates of a streaming message that carry only the new text.
 
-Only leaders running 0.2 propose them, so this module can be deleted with that release's rules.
+Only leaders running release 0.2 write these commands, so this module can go when support for 0.2
+ends.
 
-Invariant: a delta has the same effect as appending the whole message, except that the token counts
-of its truncated forms may be upper bounds until `count_cuts`.
+Invariant: a delta has the same effect as appending the whole message, with one exception. A message
+stores how many tokens it would have if truncated, and a delta may only give upper bounds for these
+numbers, until `count_cuts` corrects them.
 """
 
 from msgspec.structs import replace
@@ -81,8 +83,8 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
 
 
 def count_cuts(state: ShardState, command: CountCuts) -> None:
-    """Replace upper bounds by exact token counts for the truncated forms of the streaming
-    message."""
+    """Store exactly how many tokens a streaming message would have at each length to which
+    compaction may truncate it. Saving the message by text deltas had left only upper bounds."""
     context = state.existing(command)
     meta, window = context.meta, context.window
     opened = meta.open_message(meta.open_seq)

@@ -1,11 +1,11 @@
-"""Erases a message of one context, with everything that was made from it.
+"""Erases one message of a context, and every summary or quote that was made from it.
 
-An erasure changes stored rows. So the caller stores all changes before the command and directly
-after it, and the command reads the database (`StoredRows`). docs/design/erasure.md has the reasons.
+Such summaries are removed from the current window and from the snapshots of earlier windows. The
+freed room is refilled as far as the budget allows: first with older summaries that do not cover the
+message, then with the original messages, newest first.
 
-Summaries that covered the message leave the present window and the records of earlier ones. What
-they stood for returns as far as the budget allows: first as earlier summaries that did not cover
-the message, then as messages, the newest first. Only `erase` and its steps change the context.
+An erasure reads and changes stored rows, so the caller must write all pending changes to the
+database before and directly after it. docs/design/erasure.md has the reasons.
 """
 
 from collections.abc import Iterator, Sequence
@@ -57,14 +57,15 @@ from context_windows.window.synthetic_items import MarkerItem, SummaryItem
 from context_windows.window.window import joined
 
 RETURNING_BYTES_MAX = 16 << 20
-"""The maximum size of the messages that are read back into a window, regardless of its budget."""
+"""The maximum bytes of old messages that are read to refill a window after an erasure or a restore,
+however large its token budget is."""
 
 ROWS_PER_READ = 16
 
 
 class Derived(Protocol):
-    """A text that was made from messages: a summary, a block of recalled messages, an entry of the
-    list of identifiers and notes, or a preview."""
+    """Any text that was made from messages, and so must be erased with them, such as a summary, a
+    quote or a chat's preview."""
 
     @property
     def made_from(self) -> Sequence[Range]:
@@ -78,7 +79,8 @@ class ErasureScope(NamedTuple):
 
     seq: int
     provider_summaries: tuple[int, ...]
-    """The messages from `seq` on that have a provider's summary, ascending."""
+    """The ascending seqs of the messages in which a model provider has summarized the chat,
+    including the message being erased. These summaries must be erased too."""
 
     @classmethod
     def of(cls, context: Context, seq: int) -> "ErasureScope":
@@ -96,7 +98,8 @@ class ErasureScope(NamedTuple):
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
     def on(self, branch: Branch) -> "ErasureScope | None":
-        """Narrow the erasure to one branch. Return None if the erased message is not on it."""
+        """Return the part of this erasure that affects one branch of the chat, or None if the
+        erased message is not on that branch."""
         if self.seq not in branch:
             return None
         return ErasureScope(
@@ -116,17 +119,20 @@ class ErasureScope(NamedTuple):
 
 
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
-    """Remove everything that was derived from an erased message from a stored window. The message's
-    tombstone stays; see `without_tombstones`."""
+    """Return a stored window without the summaries, quotes and notes that were made from an erased
+    message. The emptied message itself keeps its place, and is skipped when the window is read."""
     return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
 
 def _without_derived(
     extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
 ) -> list[Extent]:
-    """Remove the texts derived from an erased message from a stored window. Set `is_discounted` if
-    the window loses a provider's summary, so that the messages before it count against the budget
-    again."""
+    """Return a stored window without the summaries, quotes and notes that were made from an erased
+    message.
+
+    Messages before a model provider's own summary count as zero tokens. Set `is_discounted` if the
+    erasure removes such a summary, so that they count in full again.
+    """
     kept: list[Extent] = []
     for extent in extents:
         match extent:
@@ -150,8 +156,8 @@ def _without_derived(
 
 
 def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
-    """Return the ascending ranges of messages that a window covered only by summaries that are now
-    erased."""
+    """Erasing a message also removes the summaries that include it. Return the ascending seq ranges
+    of the messages that the window then no longer represents at all."""
     new = redacted_extents(extents, scope)
     kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
     lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
@@ -181,8 +187,9 @@ def redacted_window(
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """Return the window's items after an erasure. Messages that return, from `rows` or from
-    `archived`, keep their original token counts."""
+    """Return a window's items without an erased message and its summaries. The freed room is
+    refilled with older messages from the database (`rows`) or from `archived`, whose tokens are not
+    recounted."""
     history = _History(context, scope, rows, archived)
     old = context.window.items
     items = without_messages(old, lambda seq: seq == scope.seq)
@@ -233,8 +240,8 @@ def _count_key(item: Item) -> tuple[object, ...]:
 def past_records(
     context: Context, rows: StoredRows, first: int = 0, last: int | None = None
 ) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """Yield (version, last seq of the active branch, record) for the past windows with versions in
-    [first, last]. At most `REWRITES_MAX` are read, newest first."""
+    """Yield the stored snapshots of a context's window with versions in [first, last], newest first
+    and at most `REWRITES_MAX`. Each is (version, seq at which the chat then ended, snapshot)."""
     head, last = 0, context.meta.version if last is None else last
     for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
         record = read_rewrite(encoded)
@@ -244,13 +251,15 @@ def past_records(
 
 
 def own_summaries(record: RewriteRecord) -> list[Summary]:
-    """The summaries whose text is in this record."""
+    """Return the summaries whose text is stored in this snapshot of a window. Its other summaries
+    only refer to earlier snapshots."""
     return [each for each in record.extents if type(each) is Summary and each.body is not None]
 
 
 @dataclass(frozen=True, slots=True)
 class _History:
-    """The messages of a context as they are after the erasure, as far as they can be read."""
+    """Reads a context's messages as they will be once an erasure is applied, to refill the window.
+    Archived messages are available only if the command brought them along."""
 
     context: Context
     scope: ErasureScope
@@ -279,8 +288,8 @@ class _History:
 
 
 def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
-    """Find older summaries that can replace the erased ones, because they do not cover the erased
-    message. If two overlap, the newer one wins."""
+    """When an erasure removes summaries from the window, find older summaries to use instead, which
+    do not include the erased message. If two overlap, the newer one wins."""
     lost = [
         each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
     ]
@@ -399,8 +408,9 @@ def _erase_past(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Erase the texts derived from a message from past windows, and the request hashes that could
-    confirm its content."""
+    """Remove the summaries and quotes of an erased message from the snapshots of earlier windows.
+    Also erase the stored hashes of requests that had the text, because a hash could confirm a guess
+    of it."""
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
     for version, head, old in records:
@@ -463,8 +473,9 @@ def _rewrite_window(
 
 
 def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """Give the items token counts for the current model. Items that the leader did not count get
-    upper bounds, because retrying could delay an erasure in a busy context forever."""
+    """Give the items that refill a window after an erasure their token counts for the current
+    model, from `recounts`. A missing count is replaced by an upper bound, so that the erasure need
+    not be retried."""
     known = by_item(recounts)
     new = {
         item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])

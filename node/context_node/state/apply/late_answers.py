@@ -21,8 +21,9 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:
-    """Return the seq of the user message before which a late answer belongs, or 0 if it belongs at
-    the end. The model read the window at `window_version`, and the append begins at `first_seq`."""
+    """Find the place for an answer when the user wrote again while the model was working. Return
+    the seq of the user message before which the answer belongs, or 0 for the window's end. The
+    model read the window at `window_version`, and the append begins at `first_seq`."""
     meta, window = context.meta, context.window
     seq = unread_question(meta, window_version)
     if not 0 < seq < first_seq or (position := window.question_position(seq)) is None:

@@ -1,13 +1,13 @@
-"""Loads contexts: from a backup, from the archive, or as forks.
+"""Copies whole contexts into a shard: from a backup, from the archive, or from another context (a
+fork).
 
-Rows arrive in numbered parts, under an ordinal that no context has yet. They go to the database as
-they are, so a replica flushes before it applies a command that reads them (W5).
+The rows arrive in numbered parts, one per log entry, and go to the database unchanged. A replica
+must write them before it applies a command that reads them (W5). While a backup is restored, the
+shard is closed to clients, and one part may complete many contexts. Any other copy ends with
+`FinishLoad`, which also prepares the window.
 
-A backup has final records. They come with the rows, many in a part, while the shard is closed to
-clients. Any other context ends with a command of its own, which also prepares its window.
-
-Invariants: a part is applied once, and only after the one before; a refused command changes
-nothing; no client sees a context before it is complete and its erasures are repeated.
+Invariants: parts are applied once and in order; a refused command changes nothing; no client sees a
+context before it is complete and its erased messages have been erased again.
 """
 
 import dataclasses
@@ -64,8 +64,9 @@ NOT_EMPTY = (
 
 
 def load_rows(state: ShardState, command: LoadRows) -> None:
-    """Store one part of the rows of a restore or a fork. Raises an `ApiError` if the id is taken, a
-    part or a policy is missing, or the copy was interrupted."""
+    """Store the next batch of rows of a context that is being restored or forked. Raises an
+    `ApiError` if the context id is taken, an earlier batch or the context's policy is missing, or
+    the copy was interrupted."""
     part = command.part
     if (load := waiting_load(state, part, command.start)) is None:
         return
@@ -90,8 +91,9 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
-    """Return the restore or fork that expects this part next, or None if the part is a duplicate.
-    Raises `Stale` if the copy has ended, or `Unprocessable` if a part is missing."""
+    """Return the progress of the restore or fork to which a numbered batch of rows (`part`)
+    belongs, or None if that batch was already applied. Raises `Stale` if the copy has ended, or
+    `Unprocessable` if an earlier batch is missing."""
     load = state.uploads.get(part.name.encode())
     if load is None:
         if start is None or part.number != 1:
@@ -145,7 +147,8 @@ def exists(context_id: str) -> ContextExists:
 
 
 def _check_policy(state: ShardState, config: Config) -> None:
-    """Raises `Unavailable` unless the shard has the named policy, with its instructions counted."""
+    """Raise `Unavailable` if `config` names a policy that has not reached this shard yet, or whose
+    instructions have no token count for the config's tokenizer."""
     if (ref := config.policy.ref) is not None and ref not in state.policies:
         raise Unavailable(
             f"The policy {ref!r} has not reached this shard yet; try again shortly.",
@@ -185,8 +188,9 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
 def _finish_restored(
     state: ShardState, context: Context, command: FinishLoad, rows: StoredRows
 ) -> Event | None:
-    """Record the window of a context from the archive, and repeat its erasures. Returns the event
-    of the last erasure."""
+    """Finish restoring a context from the archive: store a snapshot of its window, and erase again
+    the messages that were erased after they had been archived. Return the last erasure's event for
+    subscribers, if any."""
     meta, event = context.meta, None
     for opened in meta.opened:
         opened.is_recorded = True
@@ -267,15 +271,16 @@ def end_restore(state: ShardState, command: EndRestore) -> CommandOutcome:
 
 
 def is_restoring(progress: RestoreProgress, backup: str) -> bool:
-    """Whether the shard waits for parts of this backup; False if it has all. Raises `Unprocessable`
-    if its restore has not begun."""
+    """Return True while this backup is being restored into the shard, and False once that is
+    complete. Raises `Unprocessable` if the restore has not begun."""
     if progress.backup != backup:
         raise Unprocessable("This restore has not begun; run the command again.")
     return progress.is_running
 
 
 def check_can_restore(found: ClusterRestore, backup: str) -> None:
-    """Raises `Unprocessable` unless each shard is empty, or has the restore of this backup."""
+    """Check that a backup may be restored into the cluster. Raises `Unprocessable` if a shard is
+    restoring another backup, or has contexts and has not begun to restore this one."""
     others = [shard for shard in found.shards if shard.backup != backup]
     for shard in others:
         if shard.is_running:

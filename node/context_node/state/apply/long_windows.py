@@ -50,8 +50,8 @@ WindowCommand = (
 """Commands that may work on a whole window."""
 
 LONG_PARTS = 4
-"""The number of log entries above which a forked or restored context is assumed to have a long
-window."""
+"""If copying a context for a fork or a restore took more than this many log entries, its window is
+assumed to be too long to process on the event loop."""
 
 LARGE_PREAMBLE_BYTES = 128 << 10
 
@@ -66,7 +66,8 @@ def has_large_preamble(command: Command) -> bool:
 
 
 def has_long_history(meta: ContextMeta) -> bool:
-    """Whether a context has enough messages for a long window."""
+    """Return whether a context has so many messages or bytes that processing its window might block
+    the event loop."""
     return meta.last_seq > LONG_ITEMS or meta.history.size_bytes > LONG_BYTES
 
 
@@ -99,7 +100,8 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
 
 
 def _is_long(window: Window, more: Sequence[StoredMessage] = ()) -> bool:
-    """Return whether a window is long once these messages are added."""
+    """Return whether a window, together with the messages in `more`, is too large to process on the
+    event loop."""
     # Bodies are left out only of large commands, so a missing body counts as large.
     size = window.size_bytes + sum([len(each.body) or LONG_BYTES for each in more])
     return window.count + len(more) > LONG_ITEMS or size >= LONG_BYTES

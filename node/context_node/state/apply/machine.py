@@ -353,7 +353,8 @@ class Machine(ShardState):
         return result
 
     def _refill(self, context: Context, head: NewHead, window: Window, rules: Rules) -> Event:
-        """Give a context the window that the leader has made for its new settings."""
+        """Replace a context's window after a change of settings, such as a larger budget that lets
+        evicted messages return. The leader has built the new `window`."""
         if self.leave_scope(context):
             window.replace_items([item for item in window.items if not source_ids(item)])
         carry_out_switch(self, context, compacted_switch(self, context, head, window, rules), rules)
@@ -451,6 +452,7 @@ def _needs_open_shard(command: Command) -> bool:
 
 
 def _limits(config: Config) -> tuple[object, ...]:
-    """Return the settings whose change requires compacting the window again. A new model or
-    tokenizer is handled by recounting instead."""
+    """Return the settings whose change requires compacting the window again: the budget, the
+    compaction thresholds and the policy."""
+    # The model and the tokenizer are absent, because changing them recounts the window.
     return config.token_budget, config.trigger_ratio, config.target_ratio, config.policy

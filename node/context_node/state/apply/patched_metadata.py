@@ -1,7 +1,7 @@
-"""Patches the metadata of messages.
+"""Applies changes to the metadata of stored messages, such as a user's feedback.
 
-Invariant: of the context's record only the revision and the counters of its rows change. So the
-window, its version and the context's times stay as they are.
+Invariant: such a change increments the context's `revision`, but leaves its window, its `version`
+and its timestamps as they are.
 """
 
 from collections.abc import Iterable

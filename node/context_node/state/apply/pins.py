@@ -53,7 +53,8 @@ def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
 
 
 def check_may_pin(meta: ContextMeta, seq: int) -> None:
-    """Raises `MessageNotFound`, or `Unprocessable` for a hidden message or one of another
+    """Check that message `seq` can be pinned, which keeps it in the window. Raises
+    `MessageNotFound`, or `Unprocessable` if the message is hidden or not on the chat's current
     branch."""
     check_seq(meta, seq)
     if seq not in meta.branch:
@@ -118,8 +119,8 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
 def with_unit(
     items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """Insert an evicted message, with its tool calls and results, into a window's items. Return
-    None if their call ids are in use again."""
+    """Put an evicted message, with its tool calls and results, back into a window's items. Return
+    None if other messages in the window now use the same tool call ids."""
     rows = filter(_has_parts, restored)
     unit = [edited(restored_item(row), skipped=row.skipped) for row in rows]
     return with_unit_items(items, unit, pinned_seq)

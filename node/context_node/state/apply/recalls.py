@@ -1,8 +1,9 @@
-"""Inserts a block of quotes from earlier messages before a new user message.
+"""Implements recall: quotes relevant older messages in the window, directly before a new user
+message.
 
-The leader has searched, and the command has the candidates, best first. The choice is made here,
-because the same append may evict messages and earlier blocks. Invariant: a block never triggers a
-compaction that removes the block itself.
+The leader searches, and sends the matches with the append. Which of them to quote is decided here,
+because that depends on what the same append evicts. Invariant: adding quotes never triggers a
+compaction that removes those quotes.
 """
 
 from collections.abc import Sequence, Set
@@ -28,22 +29,23 @@ from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.synthetic_items import RecalledItem
 from context_windows.window.window import Window
 
+# The margin also lets a read with a slightly smaller budget keep the quotes.
 BLOCK_SHARE_MAX = 0.75
-"""The maximum share of the available tokens that newly recalled quotes may take. The rest is for
-the latest turns, and lets a read with a slightly smaller budget keep the quotes."""
+"""The largest share of a window's available tokens that may be spent on quoting older messages for
+a new question. The rest is kept for the latest turns."""
 
 PROFILE_DIVISOR = 3
 """A user's profile may take at most the window's available tokens divided by this number."""
 
 SURE_DIVISOR = 4
-"""Recalled quotes may always take the window's available tokens divided by this number. They get
-more only if the previous turn still fits. If a client or a summarizer compacts the window, all
-messages must still fit, because evicted text would be in no summary."""
+"""Quotes of older messages may take 1/`SURE_DIVISOR` of a window's room for messages, even if that
+evicts recent turns. They get more only if there is room to spare."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
-    """Return the position of the appended message to recall for, or None. It must be a finished
-    user message with text and no tool parts, followed only by system messages."""
+    """Return the index of the user's question among appended messages, for which relevant older
+    messages can be searched, or None. A question is a finished user message with text and no tool
+    parts, followed only by system messages."""
     for position in reversed(range(len(messages))):
         message = messages[position]
         if message.role not in SYSTEM_ROLES:
@@ -59,15 +61,16 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
 
 
 def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> bool:
-    """Return whether the best match outside the window beats the best match inside by enough to
-    recall it."""
+    """Return whether it is worth quoting older messages for a question: the best search score
+    outside the window must exceed `ratio` times the best score inside."""
     return best_outside > ratio * best_inside
 
 
 def compact_with_recall(
     context: Context, plan: Plan, candidates: Candidates, question_seq: int
 ) -> tuple[Outcome, RecallResult]:
-    """Add recalled quotes and the user's profile for a new user message, and compact the window."""
+    """Compact the window after a user's question, and add what may help to answer it: quotes of the
+    older messages in `candidates`, and the facts remembered about the user."""
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
     # The search results may belong to a purged context with the same id.
@@ -93,8 +96,8 @@ def compact_with_recall(
 
 
 def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int) -> None:
-    """Add the user's profile to the window if it fits. If not, the next user message tries again,
-    since it may have a larger budget."""
+    """Add the facts remembered about the user to the window, if all of them fit. Otherwise they are
+    offered again with the next user message."""
     window, meta = context.window, context.meta
     if not shared.profile:
         meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_profile=True)
@@ -130,12 +133,15 @@ def _compact_with_block(
 
 
 def _tokens_max(window: Window, plan: Plan) -> int:
-    """Return the maximum tokens for a new block of recalled quotes."""
+    """Return how many tokens of a window may be spent on quoting older messages for a new
+    question."""
     bare = Window()
     bare.replace_items(
         [at for at in window.items if type(at) is not RecalledItem or at.is_profile()]
     )
     room, spare = plan.room(bare), free_tokens(bare, plan)
+    # If a client or a summarizer compacts the window, only free tokens are spare, because evicted
+    # text would be in no summary.
     if not plan.strategy.manual:
         analysis = plan.analyse(bare)
         latest = sum(
@@ -201,7 +207,8 @@ def _shown_places(items: Sequence[Item]) -> Set[Place]:
 
 
 def _fitting(quotes: Sequence[Quote], room: int) -> list[Quote]:
-    """The best quotes that cost at most `room` tokens with their dates."""
+    """Choose the quotes of older messages that fit into `room` tokens, best first. Each day's date
+    heading counts once."""
     taken, days = [], set()
     for quote in quotes:
         cost = quote.tokens + (0 if quote.day in days else quote.day_tokens)

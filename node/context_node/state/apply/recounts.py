@@ -1,4 +1,5 @@
-"""Gives items the token counts that the leader has sent, after a change of the model."""
+"""Updates the token counts in a window after its context has changed to another model. The leader
+counts the tokens, and sends the numbers with the command."""
 
 from collections.abc import Sequence
 
@@ -22,7 +23,8 @@ from context_windows.window.synthetic_items import (
 def recounted_items(
     items: Sequence[Item], recounts: Sequence[Recount], revision: int
 ) -> list[Item]:
-    """The items of a window with their new counts."""
+    """Return a window's items with their token counts replaced by `recounts`, as after a change of
+    model."""
     by_seq = by_item(recounts)
     new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
     return after_provider_summary(new, revision) or new
@@ -37,8 +39,9 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """Return a window item with new token counts. Lists and summaries can share a seq, so each
-    consumes the first entry of `recounts`."""
+    """Return a window item with the token counts from the first entry of `recounts`. Unless the
+    item is a message, that entry is removed from the list, because the next summary may have the
+    same seq."""
     if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
     if not recounts or not isinstance(item, MessageItem | SummaryItem | RecalledItem):
@@ -62,8 +65,9 @@ def upper_bound(item: Item) -> Recount:
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """Return a window's identifiers and notes with new token counts. `counts` has a key count and a
-    value count for each entry; if its length is wrong, upper bounds are used."""
+    """Update the token counts of the key-value notes, such as order ids, that a window keeps from
+    evicted messages. `counts` alternates between keys and values. If its length is wrong, upper
+    bounds are used."""
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]
     return tuple(

@@ -27,8 +27,8 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context, Rows, RowsGone
 
 CARRIED_BYTES_MAX = 1 << 20
-"""The total size up to which a log entry includes old messages instead of referring to them.
-Resolving references requires a flush."""
+"""The maximum bytes of old messages that a log entry includes in order to put them back into a
+window. Above this it names only their seqs, and each replica reads them from its database."""
 
 Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
 AnyReturning = TypeVar("AnyReturning", bound=Returning)
@@ -39,8 +39,9 @@ def has_references(command: Command) -> bool:
 
 
 def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
-    """Replace the stored messages in a large command by references. Messages that are only in the
-    archive, or may still change, keep their bodies."""
+    """Shrink a large command by leaving out the bodies of old messages, which each replica can read
+    from its own database. Messages that are only in the archive, or may still change, keep their
+    bodies."""
     messages = returning(command)
     if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
         return command
@@ -59,8 +60,9 @@ def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning
 
 
 def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
-    """Yield a command's stored messages with references resolved, or nothing if the command is
-    stale. `rows` must reflect all earlier commands. Raises `RowsGone`."""
+    """Yield the old messages that a command puts back into a window, reading any omitted bodies
+    from `rows`, which must reflect all earlier commands. Yield nothing if the command is outdated.
+    Raises `RowsGone` if a message is missing."""
     assert command.basis is not None
     try:
         check_basis(context, command.basis)

@@ -1,9 +1,9 @@
-"""Rewrites a window by hand: replaces a range or the whole window, or rebuilds it from history.
+"""Applies explicit changes to a window: replacing messages by a summary, or rebuilding the window
+from the history. It also records when a call to a summarizer or webhook begins or fails.
 
-The runs of a compactor, which end in such a rewrite, begin and fail here too. Each function raises
-an `ApiError` before it changes anything. docs/design/windows.md ("Rewriting") has the detailed
-rules. Invariants: history is never touched (W6), no unit is split (W2), waiting calls and the
-pinned prefix stay (W2, W3).
+Any `ApiError` is raised before the state changes. Invariants: the history is never touched (W6); a
+tool call is never separated from its result (W2); unanswered tool calls, the system prompt and
+pinned messages stay (W2, W3). docs/design/windows.md ("Rewriting") has the detailed rules.
 """
 
 from collections.abc import Sequence
@@ -134,7 +134,8 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
 def finish_rewrite(
     state: ShardState, context: Context, outcome: Outcome, reason: str, *, is_trimmed: bool = False
 ) -> CommandOutcome:
-    """Give the rewritten window its version, and store it."""
+    """Finish a command that has edited a window: increment the context's version, store a snapshot
+    of the window, and return the result and the event for subscribers."""
     context.meta.version += 1
     state.note_rewrite(context, outcome, reason, is_trimmed=is_trimmed)
     state.touch(context)
@@ -265,10 +266,12 @@ def _with_replacement(
 def _replaced_whole(
     context: Context, command: RewriteWindow, through: int, version: int
 ) -> list[Item]:
-    """The items with the replacement in place of all messages up to `through`.
+    """Return a window's items with all messages up to seq `through` replaced by the command's
+    messages.
 
-    The pinned prefix stays, but with `replace_system` system messages in the replacement replace
-    those at the beginning. Waiting calls stay too, unless the replacement contains them."""
+    Pinned messages stay. So does the system prompt, unless the command replaces it
+    (`replace_system`), and so do unanswered tool calls, unless the new messages repeat them.
+    """
     check_version(context, command.if_version)
     items = context.window.items
     links = _links(context)
@@ -293,8 +296,9 @@ def _replaced_whole(
 
 
 def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
-    """Return the `id()` of each group of messages that survives replacing the whole window, because
-    it is still streaming or waits for a tool result. Calls that `summaries` repeat do not count."""
+    """Find the messages that must stay when a client replaces the whole window: a streaming answer,
+    and unanswered tool calls that the replacement (`summaries`) does not repeat. Return the `id()`
+    of their groups in `links`."""
     items = context.window.items
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
     waiting = {
@@ -366,7 +370,8 @@ def _with_new_prefix(
 
 
 def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
-    """Check that no part of the replacement pairs with a call or result outside it."""
+    """Raise `Unprocessable` if messages that a client puts into a window reuse the id of a tool
+    call that stays there, so that calls and results would be paired wrongly."""
     if not is_undisturbed(old, new):
         raise Unprocessable(
             "replacement uses the id of a tool call outside it; give the calls of the replacement"
@@ -400,8 +405,9 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
 
 
 def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
-    """Refuse to remove a provider's summary while the messages before it stay. They count as zero
-    tokens, so the window could exceed its budget (W1)."""
+    """Raise `Unprocessable` if an edit of a window removes a summary made by the model provider,
+    but keeps the messages before it. That summary made them count as zero tokens, so without it the
+    window could exceed its budget (W1)."""
     found = find_provider_summary(before)
     if found is None or find_provider_summary(after) is not None:
         return
@@ -416,7 +422,7 @@ def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> No
 
 
 def restored_item(restored: StoredMessage, *, pinned: bool = False) -> MessageItem:
-    """The item of a message that returns from the history to the window."""
+    """Convert a stored message into a window item, so that it can be put back into a window."""
     item = live_item(restored.seq, restored.body, info_decoder.decode(restored.info), pinned)
     if restored.recount is None:
         return item
@@ -429,10 +435,11 @@ def rebuilt(
     through_seq: int,
     plan: Plan,
 ) -> Window:
-    """Build a new window from `messages`, the history up to `through_seq`.
+    """Build a context's window afresh from `messages`, its history up to `through_seq`, and fit it
+    to the budget.
 
-    From the current window it keeps later messages, the pinned prefix, the first messages that the
-    strategy retains, a provider's summary, and tool calls that wait for results.
+    Newer messages are taken from the current window, as is everything that must not be evicted,
+    such as the system prompt, pinned messages and unanswered tool calls.
     """
     items = without_blocks(context.window.items)
     fresh = {restored.seq for restored in messages}

@@ -1,9 +1,11 @@
-"""Switches the active branch of a context.
+"""Switches a chat between its branches, which arise when a message is edited or regenerated.
 
-The leader reads the window that the context had when the new head was last its head, and sends it
-with the command. Invariants: a window has only messages of the active branch; a switch is a
-rewrite, so it is recorded. A switch to the same head hides messages, shows them again, or gives the
-window other settings.
+The leader reconstructs the window that the target branch last had, and sends it with the command.
+The same mechanism, without a change of branch, replaces the window when messages are hidden or
+shown, or the settings change.
+
+Invariants: a window has only messages of the active branch; every switch stores a snapshot of the
+window.
 """
 
 import dataclasses
@@ -44,7 +46,8 @@ from context_windows.window.window import Window
 
 
 class Switch(NamedTuple):
-    """A validated branch switch, with the compacted window of the new branch."""
+    """A change to another branch of a chat that has been checked but not yet applied, with the
+    window that the chat will then have."""
 
     head: NewHead
     window: Window
@@ -65,8 +68,9 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
 ) -> Switch | None:
-    """Prepare a switch to the branch that ends at `head`, without changing the context. Return None
-    if there is nothing to do. Raises `Stale` if the command lacks that branch's window."""
+    """Compute the window that a chat gets by switching to the branch that ends at `head`, without
+    changing the context. Return None if nothing would change. Raises `Stale` if the leader did not
+    send the messages for that window."""
     if head.seq == context.meta.head_seq and hiding is None:
         return None
     return compacted_switch(state, context, head, head_window(context, head, hiding), rules, hiding)
@@ -75,9 +79,9 @@ def prepare_switch(
 def head_window(
     context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
 ) -> Window:
-    """Build the window of the branch that a command switches to. If it `is_recounted` for another
-    model, quotes from other contexts are dropped. Raises `Stale` if the command lacks any of its
-    messages."""
+    """Build the window for the branch that a chat switches to, from the messages in `head` and in
+    the current window. Raises `Stale` if a message is in neither. Set `is_recounted` if the model
+    changes too, which drops any quotes from the user's other chats."""
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
     if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
@@ -104,8 +108,8 @@ def compacted_switch(
     rules: Rules,
     hiding: Hiding | None = None,
 ) -> Switch:
-    """Compact the new branch's window under the current settings, and return the prepared
-    switch."""
+    """Fit the window of the branch that a chat switches to into the current budget. The context is
+    unchanged until the result is passed to `carry_out_switch`."""
     plan = state.live_plan(context, rules)
     outcome = compact(window, plan)
     if head.evicted:
@@ -122,8 +126,8 @@ def compacted_switch(
 
 
 def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
-    """Activate the prepared branch and increment the context's version. The caller must call
-    `touch` afterwards."""
+    """Make a chat continue on another branch: install the window in `switch`, and increment the
+    context's version. The caller must then call `state.touch`, so that the context is saved."""
     meta, head, before = context.meta, switch.head, context.meta.branch
     outcome, was_visible, stays = switch.outcome, meta.visible(), head.seq == meta.head_seq
     told = merged([*told_ranges(context.window.items), *meta.window.unsummarized]) if stays else []
@@ -168,8 +172,8 @@ def check_may_branch(meta: ContextMeta, parent: int) -> None:
 
 
 def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
-    """Return the messages that a window contains unmodified, by seq. A command that switches
-    branches need not carry them."""
+    """Return the messages that a window contains unmodified, by seq. They can be reused to build
+    another window without reading the database."""
     return {
         item.seq: (item.original, item.info())
         for item in items
@@ -190,8 +194,11 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
-    """Assign the summaries made after `base_version` to `version`, so that its snapshot stores
-    their text. They were made on another branch, whose snapshots a fork would not copy."""
+    """Relabel a window's summaries that are newer than `base_version` as created at `version`.
+
+    A summary's text is stored only with the window version that created it. These summaries come
+    from another branch of the chat, so a fork of this branch would otherwise lack their text.
+    """
     positions = count()
     return [
         replace(extent, origin=(version, next(positions)))

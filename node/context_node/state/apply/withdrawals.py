@@ -1,7 +1,8 @@
-"""Marks the contexts that others quote, and withdraws the quotes when their source changes.
+"""Removes a chat's text from the user's other chats when it is erased or hidden.
 
-Invariant: a command that removes content from a marked context also adds a `Withdrawal` to the
-shard's state, so no failure can lose it. `service/windows/withdrawals.py` carries it out.
+A window may quote other chats of the same user, which are then marked as quoted. Invariant: a
+command that removes content from a marked chat also stores a cleanup task (`Withdrawal`), so no
+failure can lose that task. `service/windows/withdrawals.py` carries it out.
 """
 
 from typing import NamedTuple
@@ -28,8 +29,8 @@ SCOPES_MAX = 256
 
 
 def share(state: ShardState, command: ShareContext) -> None:
-    """Mark a context as quoted by other contexts. Clients cannot see the mark, so its revision and
-    times do not change."""
+    """Record that the user's other chats may quote this context, so that a later erasure removes
+    those quotes too. The context's revision and times do not change."""
     context = state.existing(command)
     sharing = context.meta.sharing
     if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
@@ -38,8 +39,8 @@ def share(state: ShardState, command: ShareContext) -> None:
 
 
 def withhold(state: ShardState, command: WithholdMessages) -> None:
-    """Stop other contexts from recalling this context's messages up to a seq. This does not extend
-    its retention."""
+    """Stop the user's other chats from quoting this context's messages up to a seq. This does not
+    count as a write that postpones the context's expiry."""
     context = state.existing(command)
     meta = context.meta
     has_grown = meta.last_seq > command.last_seq
@@ -52,7 +53,8 @@ def withhold(state: ShardState, command: WithholdMessages) -> None:
 
 
 class SharedState(NamedTuple):
-    """The properties of a context whose change requires removing its quotes from other contexts."""
+    """What decides which of a context's messages the user's other chats may quote. If a command
+    changes any of it, as an erasure does, the existing quotes must be removed."""
 
     status: int
     erasures: int
@@ -62,8 +64,8 @@ class SharedState(NamedTuple):
 
 
 def shared_state(context: Context | None) -> SharedState | None:
-    """Return the properties on which quotes of this context depend, or None if no other context may
-    have quoted it."""
+    """Capture what decides which of a context's messages other chats may quote, to compare before
+    and after a command. Return None if no other chat can have quoted this context."""
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
     is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
@@ -86,8 +88,10 @@ def note_withdrawal(state: ShardState, index: int, context: Context, before: Sha
 
 
 def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) -> None:
-    """Invalidate the recall searches that are in progress in the command's scopes. Recent scopes
-    are tracked separately, so that one user's erasure does not disturb another's recall."""
+    """Invalidate the searches across a user's chats that began before log entry `index`, so that
+    they cannot put freshly erased text into a window."""
+    # Recent scopes are tracked separately, so that one user's erasure does not disturb another's
+    # recall.
     indexes = state.withdrawn_indexes
     for key in map(_key, command.scopes):
         # Reinserting keeps the dict ordered by index, so the oldest scope is dropped first.
@@ -98,7 +102,8 @@ def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) ->
 
 
 def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
-    """Raises `Stale` if an append may bring quotes that the context must not get any more."""
+    """Raise `Stale` if an append's quotes from the user's other chats may be outdated: text was
+    erased or hidden there since the search, or this context may no longer read those chats."""
     index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
     if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
         raise Stale("Quotes of other contexts were withdrawn during the search.")
@@ -109,8 +114,8 @@ def _key(scope: RecallScope) -> int:
 
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
-    """Remove the quotes of the given contexts from a window. This does not extend the context's
-    retention."""
+    """Remove from a context's window all quotes from the chats in `command.sources`, for example
+    after an erasure there. This does not postpone the context's expiry."""
     context, gone = state.existing(command), set(command.sources)
     items = context.window.items
     kept = [item for item in items if gone.isdisjoint(source_ids(item))]

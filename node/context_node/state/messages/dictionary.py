@@ -67,7 +67,7 @@ _MESSAGES: Final = (
     b'"inserted_at":"2027-01-01T00:00:00.000Z"}\0\x95\xa4user\x01\x91\x9b\x00\xa4text'
     b"\x01\xa0\xa0\xc2\xc2\x00\xc2\x00\x90"
 )
-"""Sample stored messages for the compression dictionary: JSON, followed by the start of the encoded
-`Info`."""
+"""Samples of messages as the database stores them. They are part of the compression dictionary, so
+that the field names that every message repeats take little space."""
 
 DICTIONARY: Final = _WORDS + _PARTS + _MESSAGES

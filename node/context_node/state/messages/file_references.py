@@ -27,9 +27,12 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
-    """Prepare stored messages for a client by removing the internal file `keys`. If `references_to`
-    is a context id, placeholders in file fields become URL paths. Other placeholders are left to be
-    filled with content."""
+    """Prepare the JSON of stored messages for a client. Stored messages have placeholders instead
+    of files, marked by internal `keys`, and the fields that list these keys are removed.
+
+    If `references_to` is a context id, the placeholders of attachments become download paths in
+    that context. The caller fills the remaining placeholders with the files' content.
+    """
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
         return json

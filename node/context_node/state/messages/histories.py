@@ -66,7 +66,8 @@ def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
 
 
 def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """Group consecutive turns that come from the same stored message."""
+    """Group the turns of a conversation by the stored message that they came from. One stored
+    answer gives several turns if it has several steps with tool calls."""
     group: list[Turn] = []
     for turn in turns:
         if group and _said(group[-1])[-1].message is not _said(turn)[0].message:
@@ -82,8 +83,8 @@ def _said(turn: Turn) -> list[Piece]:
 
 
 def _derived(grouped: GroupedTurns, format: str) -> Iterator[Traced]:
-    """Convert a group of turns to an SDK's format. Each tool result is traced to the message that
-    contained it."""
+    """Convert conversation turns to messages in an SDK's format, and yield each with the stored
+    message that it came from."""
     speaker = _said(grouped.turns[0])[0].message
     results = [result for turn in grouped.turns for result in turn.results]
     body = find_dialect(format).build_body(grouped, HISTORY, Omissions())

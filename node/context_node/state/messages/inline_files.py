@@ -31,11 +31,12 @@ from context_windows.messages.file_stubs import (
 from context_windows.messages.media import detect_mime
 
 MEDIA_CHARS_MIN: Final = 16 << 10
-"""Length of base64 from which media is stored as a file."""
+"""The minimum length of a base64 image or other media for it to be taken out of its message and
+stored as a separate file."""
 
 OTHER_CHARS_MIN: Final = 128 << 10
-"""The length from which base64 that is not media is stored as a file. It is high because most agent
-steps contain signatures and encrypted reasoning."""
+"""The minimum length of base64 that is not recognised as media for it to be stored as a separate
+file. It is high so that providers' signatures and encrypted reasoning stay in their messages."""
 
 SLICE_CHARS: Final = 64 << 10
 """Length of the base64 that is decoded in one step, in about 0.3 ms."""
@@ -63,18 +64,20 @@ _PADDING = re.compile(rb"(=|\\u003[dD])?(=|\\u003[dD])?")
 _FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
 
 SLICE_BYTES: Final = 48 << 10
-"""Size of the content that is encoded in one step, in about 0.1 ms."""
+"""The number of a file's bytes that are encoded as base64 in one step, which takes about 0.1 ms."""
 
 _TO_URL_SAFE = bytes.maketrans(b"+/", b"-_")
 
 
 class InlineFile(NamedTuple):
-    """Base64 at the positions [start, end) of a JSON text."""
+    """A base64-encoded file that was found in a request's JSON at the offsets [start, end), with
+    its decoded content."""
 
     start: int
     end: int
     beginning: str
-    """The first characters of the base64, which the file's placeholder keeps."""
+    """The first characters of the file's base64. They stay in the stored message when the rest is
+    moved out, and reveal the file's type."""
     spelling: Spelling
     content: list[bytes]
 

@@ -53,8 +53,8 @@ _DEPTH_MAX: Final = 64
 
 _UNSEARCHED_CALLS, _READ = ("search_history", "remember", "forget"), "read_message"
 _LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result|content)":")?\[history: ')
-"""Matches the start of a result of our clients' history tools, even if an SDK has wrapped it in an
-object."""
+"""Matches the start of the output of `search_history` or `read_message`, the tools with which a
+model looks up old messages. Such output only copies other messages, so it is not indexed."""
 
 _PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
 """The fields of a part that hold application data, in which all keys and values are searchable."""
@@ -93,9 +93,10 @@ _decode_json = msgspec.json.Decoder(float_hook=str).decode
 
 
 def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterator[Passage]:
-    """The text of the parts of these kinds, in order. A preliminary output counts as a result."""
+    """Yield the text of each part of a message whose kind is in `kinds`, in order."""
     for position, part in enumerate(parts):
         if part_kind(part) in kinds:
+            # A tool's preliminary output is read like a final result.
             shown = {**part, "preliminary": False} if "preliminary" in part else part
             pieces = read_part(shown, {}, position)
             for piece in pieces:
@@ -148,8 +149,9 @@ def waits_for_approval(part: Mapping[str, Any]) -> bool:
 
 
 def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
-    """Return two sets of digests of the files that a model reads as text: base64 that is embedded
-    in text, and attached text files."""
+    """Return the digests of a message's separately stored files that a model reads as text, not as
+    media. The first set has long base64 strings that were part of a text, and the second has
+    attached text files."""
     texts: list[Any] = []
     files: list[str] = []
     for piece in to_pieces(message):
@@ -189,8 +191,8 @@ def _text(piece: Piece) -> str:
 
 
 def _is_record(item: Any) -> bool:
-    """Return whether an item of a tool's output is application data that merely has a `text` field,
-    so that its other fields matter too."""
+    """Return whether an element of a tool's output is a data object with a `text` field, such as
+    `{"id": 7, "text": "Hi"}`, rather than an SDK's text block."""
     return type(item) is dict and "text" in item and not str(item.get("type")).endswith("text")
 
 

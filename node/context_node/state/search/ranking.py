@@ -16,7 +16,8 @@ from typing import Final, TypeVar
 from context_node.state.shard.branches import Branch
 
 K1, B = 0.9, 0.4
-"""The parameters of BM25, as Anserini has them."""
+"""The parameters of the BM25 ranking formula. The values are the defaults of the Anserini search
+toolkit."""
 
 RARITY_POWER: Final = 1.5
 """The exponent of the inverse document frequency, between BM25's 1 and tf-idf cosine's 2. It
@@ -24,14 +25,16 @@ discounts the common words of a question, since no stop word list fits all langu
 
 NEIGHBOUR_SHARE: Final = 0.8
 NEIGHBOUR_REACH: Final = 4
-"""How many messages away a match still raises its neighbours' scores, by less with each step. This
+"""A message that matches a search also raises the scores of this many messages on each side. This
 finds answers, which rarely repeat the words of their question."""
 
 SHORT_WORDS: Final = 75
-"""The length, about 100 tokens, above which a message needs a higher score to be recalled."""
+"""The number of words (about 100 tokens) above which a message's search score is reduced when
+choosing messages to quote in a window, because long quotes take more room."""
 
 MEANING_WORDS: Final = 3
-"""The weight of a perfect embedding match, as an equivalent number of unique matching words."""
+"""How much embedding similarity counts in a search score: a perfect match is worth about this many
+matching words that occur in no other message."""
 
 CHANCE_CLOSENESS: Final = 0.1
 """The embedding similarity that unrelated messages reach by chance; see
@@ -61,8 +64,9 @@ def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
 
 
 def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, float]:
-    """The scores of messages, from the summed weights of their words (Robertson and Zaragoza, 2009,
-    section 3.4). A message without a size gets none."""
+    """Return each message's BM25 score (Robertson and Zaragoza, 2009, section 3.4). `weights` has
+    the summed weight of its matching words, and `sizes` its length in words. Messages missing from
+    `sizes` are left out."""
     known = [(key, size) for key in weights if (size := sizes.get(key))]
     if not known:
         return {}
@@ -87,8 +91,8 @@ def with_meanings(
 
 
 def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Return the bonus that each message gets from its best-scoring neighbour. All messages in
-    `own` must be on the branch."""
+    """Return a search bonus, by seq, for the messages near a match: a share of the match's score
+    that falls with distance. `own` has the scores of the matches, which must all be on `branch`."""
     *starts, count = _starts(branch)
     shares = [
         (side * distance, NEIGHBOUR_SHARE**distance)
@@ -111,8 +115,9 @@ def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, floa
 def for_window(
     own: Mapping[int, float], near: Mapping[int, float], sizes: Mapping[int, int]
 ) -> dict[int, float]:
-    """Score messages for recall: each message's own score plus its neighbour bonus, reduced if it
-    is long."""
+    """Return the scores that decide which older messages are quoted in a window. Each is the
+    message's `own` search score plus its bonus for being `near` a match, reduced for a long
+    message."""
     return {
         seq: by_length(own.get(seq, 0) + near.get(seq, 0), size)
         for seq in {**own, **near}
@@ -127,8 +132,9 @@ def by_length(score: float, size: int) -> float:
 
 
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Score messages for a list of search results. A neighbour adds at most half of a message's own
-    score, so a weak match cannot outrank good ones just by being next to one."""
+    """Return the final scores for a list of search results: each message's `own` score, plus a
+    bonus if a nearby message matches too. The bonus is at most half of the own score, so weak
+    matches stay low."""
     seqs = sorted(own)
     positions = _positions(seqs, branch)
     near = dict.fromkeys(seqs, 0.0)
@@ -141,8 +147,8 @@ def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
 
 
 def _starts(branch: Branch) -> list[int]:
-    """Return the position at which each of a branch's ranges starts, followed by the branch's
-    length."""
+    """Return how many messages come before each seq range of a branch, and then the total. The
+    ranges [(1, 2), (5, 7)] give [0, 2, 5]."""
     return [*accumulate([last - first + 1 for first, last in branch.ranges], initial=0)]
 
 

@@ -14,8 +14,8 @@ from typing import Final
 MASK: Final = "[secret]"
 
 _PLACEHOLDER: Final = "\ud800"
-"""Stands for `MASK` until all secrets are replaced. Otherwise a secret such as "ret" would be found
-in each mask, and multiply the text. No stored text has a lone surrogate."""
+"""A character that temporarily replaces each secret in a text, and that no stored text contains.
+Inserting "[secret]" at once would let a later secret such as "ret" match inside it."""
 
 SECRETS_MAX: Final = 64
 """The number of secrets above which a whole text is masked."""
@@ -41,7 +41,8 @@ _ASSIGNED: Final = re.compile(
     r"\s*+(?:now )?" + _CLAUSE,
     re.IGNORECASE,
 )
-"""What follows a word for "password", up to the end of its clause."""
+"""Captures the value that follows a word for "password", such as "hunter2" in "my password is
+hunter2", in several languages."""
 _NAMED_AFTER: Final = re.compile(r"\b(\w++) is (?:my|our|the)(?: \w+)? $")
 _QUOTED: Final = re.compile(r"""(?<!\w)["'`“„«]([^\n"'`”“»]{4,80})["'`”“»](?!\w)""")
 _WORD: Final = re.compile(r"""[^\s"'`(),;:=\u0e00-\U0010ffff]{4,}""")
@@ -49,7 +50,7 @@ _ODD: Final = re.compile(r"\d|[a-z][A-Z]|[@#$%^&*_+~]|[!?]\w|\w-\w+-\w")
 """Matches signs that a word is not natural language, such as digits, symbols or mixed case."""
 
 _IN_NAME: Final = re.compile(r"(?<=\b\d)P")
-"""Matches the "P" of a product name such as "1Password"."""
+"""Matches the "P" in "1Password", so that this product name is not taken to announce a password."""
 _TOPIC: Final = re.compile(
     r"(?<=s)\b(?![\"']? ?[:=]| are| were)"
     r"|[ -](?:manager|vault|polic[yi]|hash|generator|rule|field|strength)",
@@ -81,7 +82,8 @@ _RANDOM_CHARS_MIN, _CHANGES_MIN = 20, 5
 
 
 def secrets_in(text: str) -> set[str]:
-    """The pieces of a text that look like secrets. It stops above `SECRETS_MAX`."""
+    """Return the strings in a text that look like passwords or API keys. The search stops once it
+    has more than `SECRETS_MAX`."""
     found = set[str]()
     for secret in _candidates(text):
         if len(secret := secret.strip(" .\n")) >= 3:
@@ -92,7 +94,8 @@ def secrets_in(text: str) -> set[str]:
 
 
 def masked(text: str, known: Collection[str] = ()) -> str:
-    """The text with `MASK` in place of its own secrets and of `known` ones."""
+    """Replace the passwords and API keys found in a text, and any strings in `known`, by
+    "[secret]"."""
     if len(own := secrets_in(text)) > SECRETS_MAX:
         return MASK
     # Longest first, so that a secret that contains another is masked completely.
@@ -138,9 +141,8 @@ def _near_label(text: str, start: int, end: int) -> Iterator[str]:
 
 
 def _is_name(word: re.Match[str], is_topic: bool) -> bool:
-    """Return whether an unusual word near "password" is a product or place name. Two of three signs
-    are needed: passwords are only the topic, the word is spelled like a name, and it follows a
-    preposition."""
+    """Return whether an unusual word near "password" is a harmless name, like "iCloud" in "my
+    passwords are in iCloud". `is_topic` says that the text speaks of passwords in general."""
     before, after = word.string[: word.start()][-16:], word.string[word.end() :]
     is_spelled = bool(_NAME.fullmatch(word[0]))
     if _BEFORE_VALUE.search(before) or after.startswith(" as "):
@@ -148,6 +150,7 @@ def _is_name(word: re.Match[str], is_topic: bool) -> bool:
         return is_topic and is_spelled and "Pass" in word[0]
     if is_spelled and _IN_NAME.match(word[0], 1):
         return True
+    # Any one of these signs also occurs with real passwords, so two are needed.
     return is_topic + is_spelled + bool(_BEFORE_PLACE.search(before)) >= 2
 
 

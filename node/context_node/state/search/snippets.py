@@ -25,7 +25,8 @@ SNIPPET_CHARS: Final = 200
 """The maximum length of a search snippet, not counting the `…` at its ends."""
 
 CHUNK_CHARS: Final = 8_000
-"""A long text is read in chunks of this size, so that a thread lets others run."""
+"""The number of characters of a long text that are searched for a snippet in one step, so that
+other threads can run in between."""
 
 CHUNKS_MAX: Final = 4
 """The number of a long text's best-matching chunks that are searched for a snippet."""
@@ -46,7 +47,8 @@ _Match = tuple[int, int, str]
 
 
 class Snippet(NamedTuple):
-    """A passage on one line. `highlights` are ascending [start, end) in code points."""
+    """A one-line excerpt that is shown for a search result. `highlights` has the [start, end)
+    offsets of the matching words, ascending and in code points."""
 
     text: str
     highlights: list[tuple[int, int]]
@@ -131,8 +133,9 @@ def _weight(chunk: str, weights: Mapping[str, float]) -> float:
 def _best_passage(
     chunk: str, offset: int, weights: Mapping[str, float], reach: int
 ) -> tuple[float, int]:
-    """Find the best group of matches within `reach` characters. Return its weight and its offset in
-    the whole text."""
+    """Find the passage of `reach` characters in `chunk` whose search terms have the highest total
+    weight. Return that weight and the passage's position in the whole text, in which the chunk
+    starts at `offset`."""
     counts = dict.fromkeys(weights, 0)
     matches = []
     for match in _matches(chunk, weights):

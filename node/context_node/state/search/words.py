@@ -33,8 +33,9 @@ QUERY_CHARS_MAX: Final = 4_000
 used."""
 
 PREFIX_LETTERS_MIN, PREFIX_LETTERS_MAX, ENDING_LETTERS = 4, 6, 2
-"""The lengths for matching a word by its prefix, without its ending. This finds inflected forms in
-any language (McNamee et al.: Addressing morphological variation, 2009)."""
+"""A query word also matches by its prefix, which finds inflected forms in any language. The prefix
+drops the last `ENDING_LETTERS` letters, but stays within the minimum and maximum length (McNamee et
+al.: Addressing morphological variation, 2009)."""
 
 _HAN: Final = "\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U000323af"
 _HANGUL: Final = "\uac00-\ud7af"
@@ -62,7 +63,8 @@ _ACCENT: Final = re.compile(
     "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"
     "\ufe00-\ufe0f]"
 )
-"""Marks that writers may leave out: accents, vowel points of Hebrew and Arabic, invisible ones."""
+"""Matches the characters that search ignores because people often omit them: accents, Hebrew and
+Arabic vowel points, and invisible characters such as the soft hyphen."""
 _PLAIN: Final = str.maketrans(
     "\u0131łøđħ\u06cc\u06a9\u0649\u0629", "ilodh\u064a\u0643\u064a\u0647"
 ) | {ord("æ"): "ae", ord("œ"): "oe"}
@@ -106,7 +108,8 @@ def iter_stems(text: str) -> Iterable[str]:
 
 
 def stems_with_offsets(data: bytes) -> list[tuple[int, int, str]]:
-    """(start, end, stem) of the words of a `folded` text in UTF-8."""
+    """Return (start, end, stem) for each word of a UTF-8 text, with offsets in bytes. The text must
+    already be normalized by `folded`."""
     found = _sqlite.tokenize(data, apsw.FTS5_TOKENIZE_DOCUMENT, None, include_colocated=False)
     return cast(list[tuple[int, int, str]], found)
 
@@ -138,13 +141,14 @@ def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
 
 
 def term_share(term: str) -> float:
-    """Return a search term's share of its word's weight. A word that is searched both by stem and
-    by prefix gives half to each."""
+    """Return the factor by which a search term's weight is multiplied. It is 0.5 if the word is
+    searched twice, by stem ("hauser") and by prefix ("haus*"), and otherwise 1."""
     return 0.5 if term.endswith("*") or _prefix(term) else 1.0
 
 
 def terms_of(stem: str) -> list[str]:
-    """All terms that match a stem, the longest first."""
+    """Return all query terms that would find a word stem, longest first. For "train" these are
+    "train", "train*", "trai*" and "tra*"."""
     if not _LETTERS.fullmatch(stem):
         return [stem]
     return [stem, *[f"{stem[:n]}*" for n in range(min(len(stem), PREFIX_LETTERS_MAX), 2, -1)]]

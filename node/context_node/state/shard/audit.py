@@ -44,7 +44,8 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     at_ms: int
     action: str
-    """`PURGE`, `ERASE_MESSAGE`, or the name of a route."""
+    """What was done: `PURGE` for a purged context, `ERASE_MESSAGE` for an erased message, or else
+    the name of the API route that was called."""
     actor: Actor
     subject: str = ""
     """The hash of the affected context's id, or of the filter that selected contexts."""
@@ -55,17 +56,18 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     count: int | None = None
     """The number of messages in a purged context, or of contexts that a filter selected."""
     seq: int = 0
-    """The erased message."""
+    """The seq of the erased message, or 0 for other events."""
     incarnation: int = 0
     created_at_ms: int = 0
-    """When the affected context was created. Unlike `incarnation`, this survives a restore."""
+    """When the affected context was created. This tells it apart from other contexts with the same
+    id, even after a restore."""
     reached_ms: int = 0
-    """The furthest time that the shard had reached under a wrong clock. The erasure counts as later
-    than this, even if `at_ms` is earlier."""
+    """If the shard's clock was once wrongly ahead, the latest time that it showed. This erasure is
+    newer than any backup dated up to that time, even if `at_ms` is earlier."""
 
 
 class AuditFilter(msgspec.Struct, frozen=True):
-    """Selects events. An empty value selects all."""
+    """The criteria for a query of the audit log. An empty field matches every event."""
 
     action: str = ""
     key_name: str = ""

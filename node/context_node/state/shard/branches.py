@@ -23,7 +23,8 @@ BRANCHES_MAX = 10_000
 """The maximum number of times that a context's history may branch. Each branch takes about 7 bytes
 of the context's record."""
 LEFT_MAX = 1_000
-"""The number of formerly active branches for which a context remembers when they were left."""
+"""For how many of its previously active branches a chat remembers the version at which the user
+switched away. That version locates the branch's window if the user switches back."""
 
 _first = itemgetter(0)
 
@@ -86,8 +87,8 @@ class Branch:
 
 
 class Tree(msgspec.Struct, frozen=True, array_like=True):
-    """The branches of a context's history. If it has never branched, all fields have their
-    defaults."""
+    """The parent of each message in a chat, and which branch is active. A chat branches when a
+    message is edited or regenerated; until then, all fields have their defaults."""
 
     parents: tuple[tuple[int, int], ...] = ()
     """(seq, parent) for each message whose parent is not `seq - 1`, in ascending order."""
@@ -101,11 +102,13 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     """The pinned messages that are hidden or on an inactive branch. Other pins are stored in the
     window."""
     omitted: tuple[Range, ...] = ()
-    """In a fork, the messages that were on other branches of its source. It has tombstones in their
-    place, so that all other messages keep their seqs."""
+    """If this context is a fork (a copy of one branch of another chat), the seq ranges of the other
+    branches, which were not copied. Empty placeholders fill them, so that the copied messages keep
+    their seqs."""
 
     def omits(self, seq: int) -> bool:
-        """Whether a fork has left this message out."""
+        """Return whether message `seq` is only a placeholder, because this context was copied from
+        one branch of another chat and the message was on a different branch."""
         return bool(self.omitted) and seq in Branch(list(self.omitted))
 
     def parent(self, seq: int) -> int:
@@ -132,8 +135,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return [seq + 1, *named] if seq < last_seq and self.parent(seq + 1) == seq else named
 
     def siblings(self, seqs: Iterable[int]) -> dict[int, list[int]]:
-        """Map each of `seqs` that has siblings to all children of its parent, in ascending order.
-        Messages that a fork has omitted are left out."""
+        """For each message in `seqs` that was edited or regenerated, return the ascending seqs of
+        all its variants, such as {5: [3, 5]}."""
         if not self.parents:
             return {}
         families: dict[int, list[int]] = {}
@@ -141,6 +144,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             if parent not in families:
                 families[parent] = [parent + 1] if self.parent(parent + 1) == parent else []
             families[parent].append(seq)
+        # A fork has only placeholders for its source's other branches, so they are no variants.
         parents = {seq: self.parent(seq) for seq in seqs if not self.omits(seq)}
         shown = {
             parent: [each for each in families.get(parent, ()) if not self.omits(each)]

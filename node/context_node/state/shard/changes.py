@@ -31,15 +31,16 @@ from context_windows.window.ranges import Range
 Row = TypeVar("Row")
 
 PURGE_BYTES = 8 << 10
-"""The bytes that a purge adds to the pending changes, for the database pages that it overwrites.
-This splits a mass purge into flushes that are small enough for a nearly full disk."""
+"""The estimated bytes that purging one context writes to the database. Counting them as pending
+writes splits a mass purge into transactions that are small enough for a nearly full disk."""
 
 
 CHARGE_BYTES: Final = 256
 """The approximate memory used by the record of one model call's token usage."""
 
 REWRITES_MAX: Final = 1_000
-"""The maximum number of past windows that one command reads."""
+"""The maximum number of snapshots of a context's earlier windows that one command may read. An
+erasure that must clean more is split into several commands."""
 
 
 class StoredRows(Protocol):
@@ -61,7 +62,8 @@ class StoredRows(Protocol):
         ...
 
     def patched(self, ordinal: int, seq: int) -> PatchedRow | None:
-        """The patched metadata of a message, if it has any."""
+        """Read the changes made to a message's metadata since it was appended, or return None if
+        there are none."""
         ...
 
 
@@ -82,8 +84,9 @@ NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
-    """A batch of copied rows for the context numbered `ordinal`. `meta` is set if the batch
-    completes that context."""
+    """A batch of rows of a restored or forked context that waits to be written. `ordinal` is the
+    context's number within the shard. `meta`, its settings and counters, is set if this batch
+    completes the context."""
 
     ordinal: int
     batch: RowBatch
@@ -100,8 +103,8 @@ class Changes:
     """The seq ranges of archived messages to delete, by context number. They are deleted before
     `messages` are written."""
     never_stored: list[MessageRow] = field(default_factory=list)
-    """Messages that moved to the archive before they were flushed. They are only added to the
-    search index."""
+    """Messages that were archived and dropped locally before they had been written to the node's
+    database. They must still be added to the search index."""
     erased_messages: list[int] = field(default_factory=list)
     """The row ids of erased messages, to be removed from the search index."""
     message_ids: list[tuple[int, str, IdRow]] = field(default_factory=list)
@@ -109,8 +112,8 @@ class Changes:
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
     """The past windows to store, as (context number, version, record)."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """Which idempotency keys to keep, by context number: the lowest key number and the earliest
-    time in ms."""
+    """The cutoffs for deleting old idempotency keys, by context number: (serial number of the
+    oldest key to keep, earliest time to keep in ms)."""
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
     """Idempotency keys to delete, as (first context number, last context number, cutoff time in
     ms)."""
@@ -119,7 +122,8 @@ class Changes:
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
     """(context number, stored key) of the idempotency keys whose request hash must be erased."""
     purged: list[int] = field(default_factory=list)
-    """The numbers of purged contexts and of abandoned copies, whose rows must be deleted."""
+    """The internal numbers of the contexts whose rows must be deleted, because they were purged or
+    because a fork or restore was abandoned halfway."""
     purged_ids: set[str] = field(default_factory=set)
     """The ids of purged contexts. An id that has been reused since is also in `contexts`."""
     contexts: dict[str, Context] = field(default_factory=dict)
@@ -131,8 +135,9 @@ class Changes:
     """Changes to the metadata of messages, by context number and seq."""
     loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
-    """New audit events, each with its context's id (empty for an API call). The id is not
-    stored."""
+    """The audit events that wait to be written. Each is paired with the id of the erased context,
+    or with "" if it records an API call. Only the event is stored, because ids may name a
+    person."""
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
     files: FileChanges = field(default_factory=FileChanges)
@@ -143,7 +148,7 @@ class Changes:
         self.contexts[context.id] = context
 
     def touch_policy(self, record: PolicyRecord) -> None:
-        """Note that a policy changed. A flush writes all of it."""
+        """Queue a changed policy to be written to the database."""
         if record.name not in self.policies:
             self.policies.add(record.name)
             self.pending_bytes += record.size_bytes
@@ -171,8 +176,8 @@ class Changes:
         self.pending_bytes += len(data)
 
     def replace_message(self, context: Context, row: MessageRow) -> None:
-        """Queue a new row for a message and drop its pending row, so that a flush writes a
-        streaming message only once."""
+        """Queue the new content of an existing message for the database. Any content that is still
+        queued for it is dropped, so that many saves of a streaming answer cost one write."""
         if (position := (row[0] & SEQ_MASK) - context.tail_from) >= 0:
             old, context.tail[position] = context.tail[position], row
             if _remove_last(self.messages, old):
@@ -215,7 +220,7 @@ class Changes:
 
 
 def _remove_last(rows: list[Row], row: Row) -> bool:
-    """Remove a row that is near the end. Returns whether it was there."""
+    """Remove the last occurrence of `row` from the list, and return whether there was one."""
     for position in reversed(range(len(rows))):
         if rows[position] == row:
             del rows[position]

@@ -16,7 +16,8 @@ SKEW_MS: Final = 30_000
 
 
 def is_ahead(meta: ContextMeta, now_ms: int) -> bool:
-    """Whether a context has a time in the future."""
+    """Return whether any of a context's timestamps lies in the future, as happens after a node's
+    clock was wrong."""
     times = [meta.updated_at_ms, meta.last_message_at_ms, meta.keys.since_ms]
     if (run := meta.window.run) is not None:
         times += [
@@ -27,7 +28,8 @@ def is_ahead(meta: ContextMeta, now_ms: int) -> bool:
 
 
 def reset_times(meta: ContextMeta, now_ms: int) -> None:
-    """Replace the future times of a context by `now_ms`. Its next summary may begin at once."""
+    """Set a context's timestamps that lie in the future back to `now_ms`. Also reset its
+    summarizer's deadline, retry delay and rate limit, which came from the same wrong clock."""
     meta.updated_at_ms = min(meta.updated_at_ms, now_ms)
     meta.last_message_at_ms = min(meta.last_message_at_ms, now_ms)
     meta.tombstoned_at_ms = meta.tombstoned_at_ms and min(meta.tombstoned_at_ms, now_ms)

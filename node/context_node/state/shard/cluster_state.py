@@ -1,10 +1,12 @@
-"""The state of the system group: the nodes, the replication factor, the feature level, the
-epoch of the newest administrator, and the last backup.
+"""The cluster-wide state, which a Raft group of its own replicates: the nodes, the replication
+factor and the last backup. It also has `level`, the protocol version in use, and `epoch`, a fencing
+token that locks out a superseded operator.
 
-It does not say which node holds which shard: each shard's Raft configuration is the only source for
-that. Invariants: a node number is never given to another store, so a replica id that contains it
-cannot return on another disk; a removed store cannot join again; `epoch` and `level` never
-decrease, and every member understands `level`.
+Which node holds which shard is recorded only in each shard's Raft configuration.
+
+Invariants: a node's number is never given to another data directory, so a replica id cannot return
+on another disk; a removed node's directory cannot join again; `epoch` and `level` never decrease;
+every member supports `level`.
 """
 
 import msgspec
@@ -13,8 +15,9 @@ from context_node.state.api.errors import Unprocessable
 from context_node.state.api.results import CommandResult, Done, NodeNumber
 from context_node.state.records import record_encoder
 
+# Replicas must agree on this value, which is part of revision 1 of the state machine.
 NODES_MAX = 1_000
-"""The maximum number of nodes in a cluster, since revision 1 of the state machine."""
+"""The maximum number of nodes in a cluster."""
 
 FACTOR_MAX = 9
 
@@ -60,8 +63,8 @@ class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-regis
 
 
 class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
-    """Change a node's flags. None leaves a flag unchanged. `epoch` is the administrator's fencing
-    token, or 0 for none."""
+    """Mark a node as cordoned, draining or removed. None leaves a flag unchanged. `epoch` is a
+    fencing token: unless it is 0, the command is refused if the cluster has seen a higher one."""
 
     at_ms: int
     epoch: int
@@ -90,8 +93,9 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/
 
 
 class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
-    """Fence off administrators with an earlier epoch, before this administrator changes anything
-    outside the cluster-wide Raft group."""
+    """Raise the cluster's fencing token to `epoch`, so that commands from a superseded operator,
+    which has a lower token, are refused. It is sent before changes that do not pass through the
+    cluster-wide Raft log themselves."""
 
     at_ms: int
     epoch: int
@@ -127,7 +131,8 @@ class ClusterState(msgspec.Struct, array_like=True):
     epoch: int = 0
     factor: int = 3
     level: int = 1
-    """The feature level: the newest revision whose commands may be proposed."""
+    """The newest version of the log's command set that leaders may use. It can be raised only once
+    all nodes support that version, which keeps rolling upgrades safe."""
     last_backup: BackupRecord | None = None
 
     @property
@@ -256,7 +261,8 @@ class ClusterState(msgspec.Struct, array_like=True):
         self.epoch = max(self.epoch, epoch)
 
     def encode(self) -> bytes:
-        """The bytes to store; empty without nodes and backups."""
+        """Encode the cluster's state for storage. The result is empty if no node or backup has been
+        recorded."""
         return _encode(self) if self.nodes or self.last_backup else b""
 
     @staticmethod

@@ -51,9 +51,11 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     keys_ttl_ms: int = 86_400_000
     """Time after which an idempotency key is forgotten."""
     metadata_bytes_max: int = 16_384
+    # The default is for log entries of 0.1, which lack this field. New commands start from
+    # `NEWEST_RULES`.
     compaction_revision: int = 1
-    """The revision of the rules by which every replica applies the command. The default is for the
-    entries of 0.1, which name none; other code starts from `NEWEST_RULES`."""
+    """The version of the compaction algorithm with which to apply the command, so that replicas on
+    different releases build the same window."""
 
 
 NEWEST_RULES: Final = Rules(compaction_revision=REVISION)
@@ -81,7 +83,8 @@ class Defaults(msgspec.Struct, frozen=True, gc=False, array_like=True):
     tokenizer: str = "o200k_base"
     policy_ref: str | None = None
     model: str = ""
-    """The model that gave the budget and the tokenizer, if any."""
+    """The name of the model from which the default budget and tokenizer were derived, or empty for
+    none."""
     alias: str = ""
     opening_tokens: int = 0
     """The tokens that the model's chat template adds to every prompt."""
@@ -107,29 +110,34 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
     erasures: int | None = None
     """The number of message erasures in the context."""
     epoch: tuple[int, int] | None = None
-    """Identifies the context's creation, and the last change to its window other than an append."""
+    """The context's (creation number, version of the last change to its window other than an
+    append). It differs if the context was recreated or compacted after the leader prepared the
+    command."""
     version: int | None = None
     trimmed_seq: int | None = None
-    """The seq up to which messages were only in the archive. Only an increase makes the command
-    stale, because an offline replay of the log archives nothing."""
+    """The seq up to which the nodes had deleted their copies of archived messages when the command
+    was prepared. If more have been deleted since, the command is refused, because it may need
+    them."""
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New token counts for all parts of one window item, including the parts that are left out. The
-    item is identified by kind and seq; summaries that share a seq are matched in window order."""
+    """New token counts for each part of one message or summary in a window, as after a change of
+    model. Parts that the window omits are counted too. `kind` and `seq` identify the item;
+    summaries with the same seq are matched in order."""
 
     kind: int
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """For each part, the token counts of its truncated forms."""
+    """For each part of the message, its token count at each of the lengths to which compaction may
+    truncate it."""
     bare_tokens: tuple[int, ...] = ()
     """For each part, its token count without media. Empty if no part has media."""
 
 
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A message of the history, with its JSON body and its encoded `Info`. The leader reads it for
-    commands that return a message to the window."""
+    """A message as the database stores it: its JSON `body`, and `info`, which encodes its role,
+    parts and token counts. Commands use this type to put old messages back into a window."""
 
     seq: int
     body: bytes
@@ -150,42 +158,49 @@ class FoundCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NewHead(msgspec.Struct, frozen=True, array_like=True):
-    """The message that becomes the last one of the active branch, with that branch's window."""
+    """The target of a switch between a chat's branches: the `seq` of the message at which the chat
+    will end, and the window that the leader has built for that branch."""
 
     seq: int
     extents: list[Extent] | None = None
-    """The branch's window in stored form, or None if the leader expects the branch to be active
-    already."""
+    """The contents of the target branch's window, as ranges of messages, summaries and other items.
+    None if the leader saw that branch already active, and so built no window."""
     messages: tuple[StoredMessage, ...] = ()
     """The messages of the new window that cannot be taken unchanged from the current window."""
     prompt_seq: int = 0
-    """The last of the system messages that open the branch."""
+    """The seq of the last message of the system prompt on the target branch, or 0 if it has
+    none."""
     base_version: int = 0
-    """The version of the recorded past window from which this window was built, or 0 if none."""
+    """The version of the earlier snapshot of the window from which the leader built the target
+    branch's window, or 0 if it used none."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """The first message after the point where this window differs from the past window that it was
-    built from."""
+    """The seq from which the new window differs from the earlier snapshot that it was built from,
+    or None. The model's reasoning in messages from there on may no longer be valid."""
     trimmed_for: Limits | None = None
-    """The limits for which the window was last compacted, or None if it has lost nothing."""
+    """The budget and settings under which content was last removed from this window, or None if
+    nothing was. They show whether a later budget could bring content back."""
     evicted: tuple[Range, ...] = ()
     """The messages that were removed from the branch's past window to fit the current settings."""
     skipped: tuple[Range, ...] = ()
-    """The evicted messages that the strategy dropped on purpose. They are never summarized."""
+    """The seq ranges that the policy removed from the new window on purpose, rather than for lack
+    of room. These messages are not sent to the summarizer."""
     too_old: tuple[Range, ...] = ()
-    """Messages that were not read because newer ones fill the window, and whose absence no earlier
-    record explains. Only a window's explanation counts them as evicted."""
+    """The seq ranges of old messages that the leader did not even read for the new window, because
+    newer ones fill it. A client that asks why they are missing is told that they were evicted."""
     hidden: tuple[Range, ...] = ()
-    """The messages that are missing from the window because they are hidden. They are recorded so
-    that its explanation stays correct after they are shown again."""
+    """The seq ranges that the new window lacks because a user hid them from the model. They are
+    recorded so that a client can still learn that reason after the messages are unhidden."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
-    """Details of a recall search in a user's other contexts, and that user's profile."""
+    """Accompanies an append for which the user's other chats were searched for relevant messages:
+    which chats (`scope`), when, and the facts remembered about the user."""
 
     scope: RecallScope
     searched_index: int
-    """The shard's applied log index when the search began."""
+    """The shard's applied log index when the search of the user's other chats began. The results
+    are refused if text in those chats has been erased or hidden since."""
     profile: tuple[Quote, ...] | None = None
     """The remembered facts about the user, or None if they were not read."""
     profile_frame_tokens: int = 0
@@ -196,7 +211,8 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     which of them to quote in the window."""
 
     skipped: Skipped | None = None
-    """The reason to report if there is nothing to recall from outside the window."""
+    """The reason to give the client if the search found no older message to quote, such as
+    `timeout`."""
     quotes: tuple[Quote, ...] = ()
     """The matching messages, best first. Messages in the window are included, because the append
     may evict them."""
@@ -208,7 +224,8 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     """Messages are recalled only if the best score outside the window exceeds the best score inside
     by this factor. 0 always recalls."""
     other_score: float = 0
-    """The best score of a message in the window that is not among the `quotes`."""
+    """The highest search score among the messages that are already in the window and not listed in
+    `quotes`. An older message must beat it to be worth quoting."""
     embeddings: Coverage = "off"
     shared: Shared | None = None
     is_partial: bool = False
@@ -225,8 +242,9 @@ class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
-    """Activate the branch that ends at `head`. With `hiding`, the branch stays the same, and the
-    command changes which messages are hidden from the model."""
+    """Switch a chat to the branch that ends at `head`, such as an earlier variant of a regenerated
+    answer. If `hiding` is set, the branch stays the same, and the command changes which messages
+    are hidden from the model."""
 
     head: NewHead
     if_version: int | None = None
@@ -237,8 +255,9 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
 
 
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
-    """Append messages to a context. With `create`, a missing context is created with these
-    defaults. `found` has the tool calls that left the window before their results arrived."""
+    """Append messages to a context. If the context is missing and `create` is set, it is created
+    with those default settings. If the messages have results for evicted tool calls, `found` has
+    these calls, to put back into the window."""
 
     messages: tuple[PreparedMessage, ...]
     batch: bool = False
@@ -265,20 +284,23 @@ class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
     incarnation: int
     base_version: int
     message: PreparedMessage
-    """The updated message, without its JSON fields."""
+    """The updated message's id, role and token counts. Its content is left out, and is rebuilt from
+    the edits in `fields`."""
     fields: tuple[Splice, ...]
     """The edits that build the message's new JSON fields from its stored body."""
     delta_digest: bytes
     """The hash of the request, used to recognise a retry."""
     has_cut_bounds: bool = False
-    """Whether the token counts of the message's truncated forms are only upper bounds."""
+    """Whether the message has only upper bounds for the tokens that it would take if compaction
+    truncated it. `CountCuts` supplies the exact numbers later."""
     found: tuple[FoundCall, ...] = ()
     basis: Basis | None = None
 
 
 class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """Replace upper bounds by exact token counts for the truncated forms of a streaming message. It
-    applies only if the message was last saved at `base_version`."""
+    """Store exactly how many tokens a streaming message would take if compaction truncated it,
+    where saves of partial text had left only upper bounds. It applies only if the message was last
+    saved at `base_version`."""
 
     incarnation: int
     base_version: int
@@ -302,7 +324,8 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     sets_model: bool = False
     preamble: PreambleChange | None = None
     default_metadata: bytes | None = None
-    """Fields (a JSON object) that the metadata gets if it lacks them."""
+    """Default values for the context's metadata, as a JSON object. Each field is added only if it
+    is missing."""
     retention: str | None = None
     """How long the context is kept without a write. An empty string removes the setting."""
     basis: Basis | None = None
@@ -316,8 +339,9 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     may_create: bool = True
     """Whether a missing context is created, and a deleted one restored."""
     sets_window: bool = True
-    """Whether the request includes a setting that affects the window. Only then does a PUT discard
-    the temporary settings of an earlier call."""
+    """Whether the request has a setting that affects the window, such as the budget, and not just
+    metadata or retention. Such a PUT also ends any temporary settings that an earlier append or
+    read had sent."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -333,7 +357,8 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
     incarnation: int
     seq: int
     appended: bytes
-    """The metadata in the stored message, which may be only in the archive."""
+    """The metadata with which the message was originally appended, as JSON. The command carries it
+    because replicas may have deleted the message after archiving it."""
     patch: bytes
     key: KeyUse | None = None
 
@@ -359,8 +384,8 @@ class Purge(ContextWrite, frozen=True, tag="purge/1"):
     if_expired: bool = False
     """Whether to purge the context only if its retention has ended by `at_ms`."""
     is_archived: bool = False
-    """Whether the archive may hold the context too. The shard then remembers that, until
-    `NoteArchived` reports its erasure there."""
+    """Whether the archive may have a copy of the context. If so, the shard keeps the context on a
+    list of pending erasures until that copy is deleted too."""
 
 
 class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
@@ -368,8 +393,9 @@ class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
 
 
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
-    """Replace a message by a tombstone, in this context only. `archived` has messages from the
-    archive that may refill the window if a summary is erased too."""
+    """Erase a message's content, leaving an empty placeholder. Summaries that include the message
+    are removed too, and `archived` has messages from the archive that may take their place in the
+    window."""
 
     incarnation: int
     seq: int
@@ -379,11 +405,11 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     recounts: tuple[Recount, ...] = ()
     """Token counts for the items that return to the window, if the context's model has changed."""
     first_version: int = 0
-    """The version of the first past window to clean. Earlier commands have cleaned the older
-    ones."""
+    """An erasure also cleans the snapshots of earlier windows, which may take several commands.
+    This is the version of the first snapshot that this command cleans."""
     last_version: int | None = None
-    """If set, this command only cleans the past windows up to this version, and a later command
-    continues the erasure."""
+    """If set, this command only removes the message's traces from the snapshots of earlier windows
+    up to this version. A later command cleans the rest and erases the message itself."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -446,8 +472,9 @@ class PinMessage(ContextWrite, frozen=True, tag="pin/1"):
 
 
 class BeginRun(ContextWrite, frozen=True, tag="run/1"):
-    """Reserve a range for the external compactor until `until_ms`, unless another run is in
-    progress or `per_hour` runs have begun within an hour."""
+    """Record that the messages in `covers` are being sent to the summarizer or webhook, which has
+    until `until_ms` to respond. Refused if another call is in progress, or the limit of `per_hour`
+    calls is reached."""
 
     covers: tuple[int, int]
     until_ms: int
@@ -471,12 +498,13 @@ class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
     parts: int
     completion: Completion
     base_version: int | None = None
-    """For a fork, the version of the past window that it starts from. None for a restored
-    context."""
+    """When a context is forked, the version of the source's window snapshot from which the copy's
+    window was built. None if the context is being restored instead."""
     key: KeyUse | None = None
     actor: Actor = Actor()
     too_old: tuple[Range, ...] = ()
-    """For a fork, the messages that were not read because newer ones fill its window."""
+    """When a context is forked, the seq ranges of old messages that are left out of the copy's
+    window because newer ones fill it. They are reported as evicted."""
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
@@ -498,7 +526,8 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     retention: str = ""
     recall: Recall | None = None
     retention_since_ms: int = 0
-    """When `retention` or `default` was last changed; 0 for a policy of 0.2."""
+    """When the policy's `retention`, or its status as the default policy, last changed. Existing
+    contexts get a grace period from then on. 0 for a policy written by release 0.2."""
     default_until_ms: int = 0
     """When `default` was last turned off; 0 if never."""
 
@@ -525,8 +554,8 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):
     """Copy a named policy into a shard, if it is newer than the shard's copy. `sizes` has the token
-    counts of its instructions and tools by tokenizer; for an equal generation, only these are
-    added."""
+    counts of its instructions and tools, by tokenizer. If the shard already has this version of the
+    policy, only missing counts are added."""
 
     at_ms: int
     record: PolicyRecord
@@ -559,36 +588,41 @@ class ShareContext(ContextWrite, frozen=True, tag="share/1"):
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """Begin removing quotes from other contexts: refuse the results of all recall searches in these
-    scopes that started before this entry."""
+    """The first step of removing erased or hidden text from a user's other chats. Searches of the
+    chats in `scopes` that began before this log entry are invalidated, so that they cannot quote
+    the text again."""
 
     at_ms: int
     scopes: tuple[RecallScope, ...]
 
 
 class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
-    """Remove from a window all recalled quotes of the contexts in `sources`."""
+    """Remove from a context's window all quotes from the chats whose ids are in `sources`, for
+    example after an erasure there."""
 
     sources: tuple[str, ...]
 
 
 class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
-    """Stop other contexts from recalling the messages up to `through_seq`. If the context has grown
-    past `last_seq`, the newest message that the leader saw, all of its messages are withheld."""
+    """Stop the user's other chats from quoting this context's messages up to `through_seq`, because
+    they may mention a fact that was to be forgotten. If messages have arrived after `last_seq`, the
+    newest that the leader saw, all messages so far are excluded."""
 
     through_seq: int
     last_seq: int
 
 
 class EndWithdrawals(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-end/1"):
-    """Record that the quotes withdrawn by these log entries are gone from all contexts."""
+    """Record that erased or hidden text has been removed from all other chats that quoted it.
+    `indexes` identifies the finished cleanup tasks by the log entries that created them."""
 
     at_ms: int
     indexes: tuple[int, ...]
 
 
 class ResetClock(msgspec.Struct, frozen=True, array_like=True, tag="reset-clock/1"):
-    """Set the shard's time to `at_ms`. No other command makes it go back."""
+    """Set the shard's clock, which otherwise only moves forward, to `at_ms`. This repairs it after
+    a node's wrong clock has pushed it into the future."""
 
     at_ms: int
 
@@ -658,13 +692,15 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""Maps a command type to the field whose record has been extended since 0.2, and to that record's
-encoder."""
+"""The commands that contain a struct which has gained fields since release 0.2. Each maps to the
+name of the field with that struct, and to an encoder that omits unused new fields, so that the
+bytes stay as in 0.2."""
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """Return the bytes for the log. As in stored records, unused new fields are left out."""
+    """Encode a command for the Raft log. Fields added since release 0.2 are omitted while they have
+    their defaults."""
     if grown := _GROWN_FIELDS.get(type(command)):
         name, encode = grown
         raw = msgspec.Raw(encode(getattr(command, name)))
@@ -673,7 +709,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def is_append(data: bytes) -> bool:
-    """Whether an encoded command is `AppendMessages`. Its tag follows the header of its array."""
+    """Return whether an encoded command is an `AppendMessages`, without decoding it."""
     # A MessagePack array has a header of one byte, or of three (0xdc) from 16 elements on.
     return data.startswith(_APPEND_TAG, 1 if data[:1] < b"\xdc" else 3)
 
@@ -688,16 +724,16 @@ def decode_command(data: bytes) -> Command:
 
 
 NEWEST: Final = 3
-"""The newest revision that this version understands, and the feature level of the clusters that it
-creates."""
+"""The newest version of the log's command set that this release understands. A new cluster starts
+with it as its feature level."""
 
 SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
 """Maps each command type that was added after revision 1 to the revision that introduced it."""
 
 
 class OlderRevision(Exception):
-    """The log holds a command whose rules this version no longer has. Under other rules, a write
-    that was acknowledged could be refused (H1)."""
+    """The Raft log has a command from a release so old that this one cannot apply it in the same
+    way. Applying it differently could lose an acknowledged write (H1)."""
 
 
 class NewerRevision(Exception):
@@ -706,12 +742,13 @@ class NewerRevision(Exception):
 
 
 def command_revision(command: object) -> int:
-    """The revision that introduced a command."""
+    """Return the version of the log's command set in which this type of command was introduced."""
     return SINCE.get(type(command), 1)
 
 
 def check_rules(command: Command) -> None:
-    """Raise `OlderRevision` or `NewerRevision` unless this version has the command's rules."""
+    """Raise `OlderRevision` or `NewerRevision` if a command needs a version of the compaction
+    algorithm that this release does not have."""
     if not isinstance(command, ContextWrite):
         return
     revision = command.rules.compaction_revision
@@ -723,7 +760,8 @@ def check_rules(command: Command) -> None:
 
 
 def returning(command: Command) -> Sequence[StoredMessage]:
-    """The messages that a command brings back to a window, with or without their bodies."""
+    """Return the old messages that a command puts back into a window, as for a switch of branch. In
+    a large command their bodies may be empty, and must be read from the database."""
     if type(command) is AppendMessages:
         return () if command.parent is None else command.parent.messages
     if type(command) is SwitchBranch or type(command) is PutConfig:

@@ -1,8 +1,8 @@
-"""The runs of a context's external compactor: a model or a webhook.
+"""Tracks a context's calls to the model or webhook that summarizes its messages.
 
-A `Run` says which range a compactor replaces now, and when it may begin again. It is replicated, so
-that a new leader does not begin the same range a second time. A run ends with a rewrite of its
-range, with a reported failure, or at its deadline.
+A `Run` records which messages are being summarized, and when the next call is allowed. It is
+replicated, so that a new leader does not summarize them a second time. A run ends when its messages
+are replaced, when it fails, or at its deadline.
 """
 
 import msgspec
@@ -27,16 +27,17 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
     number: int
     covers: tuple[int, int]
     until_ms: int
-    """Its deadline; 0 once it has ended."""
+    """The time by which the summarizer or webhook must respond, or 0 once the call has ended."""
     since_ms: int
-    """The start of the current hour of the rate limit. `count` runs have begun since."""
+    """When the current one-hour period for rate limiting the summarizer began. `count` is the
+    number of calls since then."""
     count: int
     failures: int = 0
-    """Failures since the last success."""
+    """The number of failed calls to the summarizer or webhook since the last success."""
     error: str = ""
-    """The last failure, as a sentence."""
+    """The error message of the last failed call to the summarizer or webhook."""
     retry_at_ms: int = 0
-    """No run begins before this time."""
+    """After a failure, the earliest time at which the summarizer or webhook may be called again."""
 
 
 def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
@@ -76,8 +77,9 @@ def failed(run: Run, error: str, retry_at_ms: int) -> Run:
 
 
 def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
-    """Return a compaction run's state after the messages in `covers` were replaced. If they overlap
-    the run's range, it ends, because its result would be refused."""
+    """Return the state of a summarizer call after the messages in `covers` were replaced in the
+    window. If the call was for any of these messages, it is marked as ended and its failures are
+    reset."""
     if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
         return run
     return msgspec.structs.replace(run, until_ms=0, failures=0, error="", retry_at_ms=0)

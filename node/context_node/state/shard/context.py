@@ -60,8 +60,8 @@ from context_windows.window.window import Totals, UnloadedPrefix, Window
 ACTIVE, TOMBSTONED = 0, 1
 
 LONG_ITEMS, STEP_ITEMS = 1_000, 200
-"""Number of items above which work on a window is done in steps or in a thread, and the size of a
-step. Reading one item takes 20 to 60 microseconds."""
+"""A window with more than `LONG_ITEMS` items would block the event loop, so it is processed in a
+thread or in steps of `STEP_ITEMS`. Reading one item takes 20 to 60 microseconds."""
 LONG_BYTES = 4 << 20
 """The window size above which a command is applied in a thread, even if there are few items."""
 
@@ -70,8 +70,9 @@ STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
 
 class Sources(msgspec.Struct, frozen=True, array_like=True):
-    """A context's explicit settings, which override its policy, and the defaults for what neither
-    sets. They are kept so that `Config` can be recomputed when the policy changes."""
+    """The inputs to a context's configuration other than its policy: the values that clients set
+    explicitly, and the fallback defaults. They are kept so that the configuration can be recomputed
+    when the policy changes."""
 
     token_budget: int | None
     trigger_ratio: float | None
@@ -82,11 +83,12 @@ class Sources(msgspec.Struct, frozen=True, array_like=True):
     default_trigger: float | None
     default_target: float | None
     token_limit: int
-    """The largest window that its model takes; 0 if that is unknown."""
+    """The maximum input tokens that the context's model accepts, or 0 if unknown."""
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
-    """The resolved configuration. `resolve_ratios` derives omitted ratios."""
+    """A context's effective settings, combined from its requests, its policy and the defaults. A
+    compaction ratio that is None is derived later, by `resolve_ratios`."""
 
     token_budget: int
     trigger_ratio: float | None
@@ -98,21 +100,24 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     """Whether a request or a policy set the budget. If not, it follows the model."""
     has_own_tokenizer: bool = False
     """Whether a request or a policy set the tokenizer. If not, it follows the model."""
+    # The HTTP API calls the alias `model`, and the real name `model_family`.
     alias: str = ""
-    """The app's own name for `model`, if it has one. The API calls that `model`, and the real name
-    `model_family`."""
+    """The name by which the app calls the model, such as a deployment name, if that is not the real
+    name in `model`."""
     opening_tokens: int = 0
-    """What the model's chat template adds to every prompt."""
+    """The number of tokens that the model's chat template adds to every prompt."""
     # How long the context is kept without a write. If empty, its policy or the cluster decides.
     retention: str = ""
     """Its own; see `retention.py`."""
     sources: Sources | None = None
-    """The inputs from which this configuration was computed. None for a context created by 0.2,
-    which copied its policy's values."""
+    """The explicit settings and defaults from which this configuration is recomputed when its
+    policy changes. None for a context created by release 0.2, whose budget and ratios do not follow
+    such changes."""
 
     @property
     def follows_default(self) -> bool:
-        """Whether it names no policy, and so follows whichever policy is the default."""
+        """Whether the context has chosen no policy, and so uses whichever policy is currently the
+        default."""
         return self.sources is not None and not self.sources.names_policy
 
     @property
@@ -129,7 +134,8 @@ class Preview(msgspec.Struct, frozen=True, array_like=True):
 
     text: str = ""
     seq: int = 0
-    """The message that gave the text; 0 if none has."""
+    """The seq of the user message from which the chat's preview text was taken, or 0 if there is no
+    preview."""
 
     @property
     def made_from(self) -> tuple[Range, ...]:
@@ -149,61 +155,69 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     usage: Sums = ()
     """The billed token usage of the messages on all branches, by model. A fork starts at zero."""
     prompt_seq: int = 0
-    """The last of the system messages that open the active branch. Messages with no content for a
-    model do not end that sequence."""
+    """The seq of the last message of the system prompt, that is, of the system messages at the
+    start of the active branch. Empty messages among them count as part of it."""
     recounted_seq: int = 0
-    """The newest message at the last change of the model. Messages up to here have the token counts
-    of another model in the history, and so may past windows."""
+    """The newest seq at the time when the context last changed its model. The stored token counts
+    of messages up to this seq are for an earlier model, so they must be recounted if they return to
+    the window."""
     grown_seq: int = 0
     """The newest message that was updated after it was appended, as a streaming answer is."""
     overlapped_seq: int = 0
     """The newest message that was updated when it was no longer at the end of the window."""
     questions: tuple[tuple[int, int], ...] = ()
-    """(seq, version) of the newest messages that a user has written; see `late_answers`."""
+    """The seq of each recent user message, with the context's version when it arrived. If a user
+    writes again before the answer comes, this tells which message the answer belongs to."""
     erasures: tuple[Erasure, ...] = ()
     erased_version: int = 0
     """The context's version after its last erasure."""
     provider_summaries: tuple[int, ...] = ()
-    """The messages that contain a provider's own summary. Erasing any earlier message removes that
-    summary."""
+    """The seqs of the messages in which the model provider itself has summarized the chat so far.
+    Erasing an earlier message must erase these summaries too."""
     preview: Preview = Preview()
     hiding: Hiding | None = None
     derived: DerivedMessages | None = None
     began_at_ms: int = 0
     """The time of the first message, if that is older than the context, as after an import."""
+    # The metadata has this number too, but clients may replace the metadata.
     copied_seq: int = 0
-    """In a fork, the last message that was copied from its source. The metadata has this number
-    too, but clients may replace the metadata."""
+    """If this context was forked from another, the seq of the last message that was copied."""
 
 
 EARLIER_EXTRAS_MAX = 3
 
 
 class WindowMeta(msgspec.Struct, array_like=True):
-    """How a context's window is fitted to its budget."""
+    """Bookkeeping for a context's window, such as its size in tokens and the progress of its
+    summaries."""
 
     tokens: int = 0
     """The tokens of the stored window."""
     policy_generation: int = 0
-    """The generation of its named policy that last compacted the window."""
+    """The version of the context's named policy that was last applied to its window. If the policy
+    has changed since, the window must be compacted again."""
     extras: tuple[int, int, int] = (0, 0, 0)
     """By how many tokens the provider's count exceeded ours, in each of the last three usage
     reports."""
     run: Run | None = None
-    """The newest run of the external compactor, if there was one."""
+    """The state of the context's latest call to its summarizer or webhook, or None if there was
+    none."""
     preamble: PreambleInfo = PreambleInfo()
     """The hash and token counts of the instructions and tools in force, whether the context's or
     its policy's."""
     unsummarized: tuple[Range, ...] = ()
-    """Messages that were evicted before the external compactor had replaced them, ascending."""
+    """The ascending seq ranges of the messages that had to be evicted before the summarizer got to
+    them, and still wait for a summary."""
     trimmed_for: Limits | None = None
-    """The limits for which the window was last compacted, or None if it has lost nothing."""
+    """The budget and settings under which content was last removed from the window, or None if
+    nothing was. They show whether a later budget could bring content back."""
     by_hand: tuple[Range, ...] = ()
     """The ascending ranges of messages that a client has replaced. A larger budget does not bring
     them back."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """The token count corrections of earlier models, instructions and tools, newest last. They are
-    reused if the context switches back."""
+    """By how much the provider's token counts differed from ours under the context's previous
+    models or prompts, as (checksum of those settings, last three differences), newest last. They
+    are reused if the context switches back."""
 
     def note_by_hand(self, covers: Range) -> None:
         """Record that a client has replaced these messages in the window."""
@@ -231,25 +245,28 @@ class ArchivePosition(msgspec.Struct, array_like=True):
     """How much of a context an archive has."""
 
     epoch: int = 0
-    """The number of the archive that this position refers to. The position is valid only while this
-    equals the shard's `archive_epoch`."""
+    """Which archive this progress refers to. A shard increments its `archive_epoch` when it gets
+    another archive, which invalidates all progress recorded under a lower number."""
     seq: int = 0
     """The archive has the messages up to here."""
     revision: int = 0
-    """The archive has the record of this revision."""
+    """The value of the context's change counter (`revision`) when its settings and window were last
+    copied to the archive."""
     trimmed_seq: int = 0
     """Messages up to here are only in the archive, except those in the window."""
 
 
 class SideRows(msgspec.Struct, array_like=True):
-    """Change counters and sizes for a context's instructions, tools, message metadata and files.
-    Backups and the archive copy these rows again when the numbers change."""
+    """Sizes and change counters for the data that a context stores in separate rows: instructions,
+    tools, edited message metadata and files. Backups and the archive use them to tell what must be
+    copied again."""
 
     preamble_revision: int = 0
     """The revision that last changed the context's own instructions or tools, or 0 if it never had
     any."""
     patched_revision: int = 0
-    """The revision that last patched the metadata of a message; 0 if none did."""
+    """The value of the context's change counter (`revision`) when the metadata of any of its
+    messages was last edited, or 0 if never."""
     patched_bytes: int = 0
     """The total size of the stored changes to message metadata."""
     file_changes: int = 0
@@ -271,7 +288,7 @@ class ContextMeta(msgspec.Struct, array_like=True):
     created_at_ms: int
     updated_at_ms: int
     last_message_at_ms: int
-    """The latest `inserted_at` of its messages; before the first, when the context was created."""
+    """The time of the context's latest message, or of its creation if it has no messages."""
     status: int = ACTIVE
     tombstoned_at_ms: int | None = None
     metadata: bytes = b"{}"
@@ -289,10 +306,11 @@ class ContextMeta(msgspec.Struct, array_like=True):
     rows: SideRows = msgspec.field(default_factory=SideRows)
     sharing: Sharing = NOT_SHARING
     overridden: Config | None = None
-    """The context's own configuration, saved while the settings of an API call override it in
-    `config`."""
+    """The context's permanent settings, kept here while `config` holds temporary ones that a client
+    sent with an append or a read. None if nothing is overridden."""
     settings_hash: str = ""
-    """The client's hash of the settings in force, or empty if it sent none."""
+    """The hash that the client sent with the current settings, or empty. Later requests may send
+    only this hash instead of repeating the settings."""
 
     def copy(self) -> "ContextMeta":
         """Return a copy that shares no mutable state with the original."""
@@ -304,8 +322,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def began_at_ms(self) -> int:
-        """The date that users see. `created_at_ms` never changes, because it tells this context
-        from another one with the same id."""
+        """When the chat began, as shown to users: the time of the first message for an imported
+        chat, and otherwise when the context was created."""
+        # An import does not backdate `created_at_ms`, which tells this context from others with the
+        # same id.
         return self.history.began_at_ms or self.created_at_ms
 
     @property
@@ -319,8 +339,9 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return self.tree.branch(self.head_seq)
 
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
-        """Return the ranges of messages that are hidden from the model. `prompt_seq` is the
-        branch's last opening system message, and defaults to that of the active branch."""
+        """Return the ranges of messages that a user has hidden from the model. Clearing a chat does
+        not hide its system prompt, which ends at `prompt_seq` (by default, as on the active
+        branch)."""
         history = self.history
         if history.hiding is None:
             return []
@@ -328,12 +349,13 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return history.hiding.on_branch(prompt_seq, history.provider_summaries)
 
     def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
-        """The messages of a branch that the model may get; by default of the active one."""
+        """Return the messages that are not hidden from the model, on the branch that ends at
+        `head`, or by default on the active branch."""
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
 
     def shared(self) -> Branch:
-        """The messages that the model of another context may get."""
+        """Return the messages of this context that may be quoted in the same user's other chats."""
         return Branch(self.visible().between(self.sharing.withheld_seq + 1, self.last_seq))
 
     def is_visible(self, seq: int) -> bool:
@@ -343,7 +365,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def sealed_seq(self) -> int:
-        """Messages up to here never change again."""
+        """The seq up to which all messages are final, meaning that none of them is still being
+        streamed."""
         return self.opened[0].seq - 1 if self.opened else self.last_seq
 
     @property
@@ -354,8 +377,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def open_seq(self) -> int:
-        """The seq of the newest message if it can still be updated and ends the window, or else 0.
-        Updating it leaves the rest of the window unchanged."""
+        """The seq of the message that is still streaming at the very end of both the history and
+        the window, or 0 if there is none."""
         if not self.opened or (last := self.opened[-1]).is_late or self.tree.head is not None:
             return 0
         return last.seq if last.seq == self.last_seq else 0
@@ -377,27 +400,27 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
 
 def extra_tokens(meta: ContextMeta) -> int:
-    """Return the tokens that a request needs besides its messages: instructions, tools, the chat
-    template and the correction from usage reports."""
+    """Return the tokens that a model request needs besides its messages: instructions, tools, the
+    chat template, and the amount by which the provider's recent counts exceeded ours."""
     return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
 
 
 def opening_tokens(config: Config) -> int:
-    """The room for the chat template's own text: at most half of the budget."""
+    """Return the tokens to reserve for the text that the model's chat template adds to every
+    prompt, capped at half of the budget."""
     return min(config.opening_tokens, config.token_budget // 2)
 
 
 def calibration(meta: ContextMeta) -> int:
-    """Return how many more tokens the provider counts than we do, because of unknown tools or
-    counting errors. This is the median of three reports, so one wrong report has no effect, limited
-    to `calibration_max`."""
+    """Return how many more tokens the provider counts for a request than we do. This is the median
+    of its last three counts, so that one outlier has no effect, capped by `calibration_max`."""
     bound = calibration_max(meta)
     return max(-bound, min(bound, sorted(meta.window.extras)[1]))
 
 
 def calibration_max(meta: ContextMeta) -> int:
-    """Return the largest allowed correction of a token count: half of the budget that remains after
-    the instructions, tools and chat template."""
+    """Return by how many tokens our count of a window may at most be adjusted to match the
+    provider's: half of the budget that remains after the instructions, tools and chat template."""
     return (
         max(
             0,
@@ -410,8 +433,9 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Put instructions and tools in force. If they have changed and the context has messages, the
-    caller must record a new window (see `PreambleInfo.version`)."""
+    """Record the hash and token counts of the instructions and tools that a context now uses. If
+    they have changed and the context has messages, the caller must then store a snapshot of the
+    window (`note_rewrite`)."""
     old, digest = meta.window.preamble, preamble.digest()
     # Earlier reports may contain what the preamble now adds, or the error of what it drops.
     step = abs(preamble.sizes.tokens - old.sizes.tokens)
@@ -440,8 +464,8 @@ def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recoun
 
 
 def _counted_with(meta: ContextMeta) -> int:
-    """Return a checksum of the model, tokenizer, instructions and tools. A token count correction
-    is valid only while these stay the same."""
+    """Return a checksum of a context's model, tokenizer, instructions and tools. A measured
+    difference between the provider's token count and ours holds only while this stays the same."""
     named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
     return crc32(named + meta.window.preamble.digest)
 
@@ -452,8 +476,11 @@ def messages_budget(meta: ContextMeta) -> int:
 
 
 class WindowRecord(msgspec.Struct, array_like=True):
-    """The stored form of a context's window. `rewritten` lists explicit changes as (version,
-    from_seq, to_seq), newest last. Changes before version `rewritten_floor` are forgotten."""
+    """A context's window as the database stores it.
+
+    `rewritten` lists recent edits, such as summaries and pins, as (version, from_seq, to_seq),
+    newest last, to detect conflicting writes. Edits before version `rewritten_floor` are forgotten.
+    """
 
     extents: list[Extent]
     stable_seq: int
@@ -463,8 +490,8 @@ class WindowRecord(msgspec.Struct, array_like=True):
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """The totals of the window's leading items, so that a context can be loaded without reading
-    them."""
+    """The number, tokens and size of the window's older items, which an append does not need to
+    read. Storing these totals lets a context be loaded without those items."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
 
@@ -482,7 +509,8 @@ class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A message with its JSON body, its encoded `Info`, and the row of its id if it has one."""
+    """A message with all that is needed to copy it elsewhere: its JSON `body`, its encoded token
+    counts and parts (`info`), and the row that detects retries if it has an id."""
 
     body: bytes
     info: bytes
@@ -495,8 +523,8 @@ class Record(msgspec.Struct, array_like=True):
     meta: ContextMeta
     window: msgspec.Raw
     unsealed: Sequence[CopiedMessage] = ()
-    """The messages from the first unfinished one on. Set only in the archive, which has no rows for
-    them yet."""
+    """The first message that is still streaming, and all later messages. Set only in the archive,
+    whose table of messages takes them only once they are final."""
 
 
 class DecodedRecord(NamedTuple):
@@ -528,7 +556,8 @@ SEQ_MASK = (1 << SEQ_BITS) - 1
 
 
 def rowid(ordinal: int, seq: int) -> int:
-    """The key of a message in its shard. It keeps the messages of a context together."""
+    """Return a message's database key, from its context's number within the shard (`ordinal`) and
+    its seq. The messages of one context get adjacent keys."""
     return ordinal << SEQ_BITS | seq
 
 
@@ -540,16 +569,17 @@ HISTORY_TOKENS_MAX = 2**53 - 1
 integers."""
 
 POOR_CACHE_TOKENS_MIN = 50_000
-"""The billed input tokens below which a low prompt cache hit rate costs too little to report."""
+"""The input tokens that a context must have been billed before it is flagged for a low prompt cache
+hit rate. Below that, the waste is negligible."""
 
 REWRITTEN_MAX = 256
-"""The maximum number of explicit window changes whose ranges a context remembers. An `if_version`
-older than all of them is a conflict."""
+"""How many recent edits of its window, such as summaries and pins, a context remembers in order to
+detect conflicting writes. A summary based on a version before all of them is refused."""
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
-    """An idempotency key: its number in the context, its command time, the digest of the request
-    and the result."""
+    """What is stored for an idempotency key: its serial number within the context, when it was
+    used, the request's hash, and the result to return for a retry."""
 
     number: int
     at_ms: int
@@ -558,8 +588,9 @@ class KeyRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Epoch(NamedTuple):
-    """Identifies a period in which a window's finalized items were only appended to. All replicas
-    agree on it, even after a restart."""
+    """A value that changes whenever a window is compacted or edited, or its context is recreated.
+    While it stays the same, the window has only grown at its end, so cached work on it stays valid.
+    All replicas agree on it, even after a restart."""
 
     incarnation: int
     rewritten_version: int
@@ -567,8 +598,12 @@ class Epoch(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Context:
-    """A context in memory. `fresh_ids`, `fresh_keys` and `tail` hold rows that are applied but not
-    yet in the database. `tail` also has all messages from the first open one on."""
+    """A context that is loaded in memory, with its settings and its window.
+
+    `fresh_ids`, `fresh_keys` and `tail` hold the message ids, idempotency keys and messages that
+    are not in the database yet. `tail` also keeps any message that is still streaming, and all
+    later ones.
+    """
 
     id: str
     ordinal: int
@@ -583,7 +618,8 @@ class Context:
     preamble: Preamble = NO_PREAMBLE
     """The context's own instructions and tools, which are stored in a separate row."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
-    """The files of its messages, by digest. They have rows of their own."""
+    """The files attached to the context's messages, by SHA-256. Their content is stored
+    separately."""
     _terms: tuple[object, frozenset[int]] | None = None
 
     @property
@@ -600,8 +636,8 @@ class Context:
 
     @property
     def sealed_count(self) -> int:
-        """The number of leading window items that are final until the next compaction or other
-        rewrite."""
+        """The number of items at the start of the window that stay the same when a streaming answer
+        is updated or a message is added at the end."""
         return self.window.sealed_count(self.meta.open_seq)
 
     @property
@@ -661,12 +697,14 @@ class Context:
         return is_changed
 
     def mark_stable(self) -> None:
-        """Mark the window's items as its stable prefix, which plain appends do not change. A
-        streaming message at the end is excluded."""
+        """Mark the window's current items, except a streaming message at the end, as the prefix
+        that later appends leave unchanged and a provider can therefore cache."""
         self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
 
     def mark_grown(self, version: int, seq: int) -> None:
-        """Remember that message `seq` was replaced at this version. Only the last time counts."""
+        """Record that the streaming message `seq` was updated at `version`, so that a summary of
+        its older content is refused."""
+        # Consecutive saves share one entry, or a long answer would push all other entries out.
         if self.rewritten and self.rewritten[-1][1:] == (seq, seq):
             self.rewritten.pop()
         self.mark_rewritten(version, seq, seq)
@@ -696,8 +734,9 @@ class Context:
         )
 
     def note_joined(self, count_before: int, left: int = 0) -> None:
-        """Add newly appended items to the window's cached stored form, so that saving it needs no
-        full pass. `left` items are first removed from the end."""
+        """After an append, update the cached list of message ranges under which the window is
+        saved. The last `left` items are removed from that list, and the window's items from
+        position `count_before` on are added."""
         if (extents := self.window.extents) is not None:
             drop_last(extents, left)
             add_extents(extents, self.window.items_from(count_before))
@@ -710,7 +749,8 @@ class Context:
         return self.window.extents
 
     def unload_prefix(self, rows: Rows) -> None:
-        """Free the leading window items that appends do not need and that `rows` can read again."""
+        """Save memory by dropping the window's older items, which appends do not need. They are
+        read from the database through `rows` when they are needed again."""
         self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 
@@ -803,18 +843,19 @@ def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:
 
 
 def read_meta(record: bytes) -> ContextMeta:
-    """The configuration and counters in a record."""
+    """Decode only the settings and counters of a stored context, skipping its window."""
     return _records.decode(record).meta
 
 
 def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
-    """Return the messages that an archived record contains because they were not final yet. Raises
-    `msgspec.MsgspecError`."""
+    """Return the messages that are embedded in an archived context's record: any message that was
+    still streaming, and all later ones. Raises `msgspec.MsgspecError` for invalid bytes."""
     return _records.decode(record).unsealed
 
 
 def read_record(record: bytes) -> DecodedRecord:
-    """Decode a whole record. Raises `msgspec.MsgspecError`."""
+    """Decode a stored context's settings, counters and window. Raises `msgspec.MsgspecError` for
+    invalid bytes."""
     stored = _records.decode(record)
     return DecodedRecord(stored.meta, _windows.decode(stored.window))
 
@@ -879,7 +920,8 @@ class WindowLoad:
 
 
 def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
-    """The items at the positions [start, stop). Raises `RowsGone`."""
+    """Read the items at positions [start, stop) of a stored window from the database. Raises
+    `RowsGone` if a message is no longer there."""
     wanted = extents_between(extents, start, stop)
     ranges = held_ranges(wanted)
     messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges)}

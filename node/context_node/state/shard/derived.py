@@ -1,6 +1,8 @@
-"""Messages that were made from other messages and name them, so that an erasure finds them (H8).
+"""Finds the messages that copy text from other messages, so that erasing the original erases the
+copies too (H8).
 
-These are the results of the clients' history tools, and the entries of a profile.
+There are two kinds: the results of the tools with which a model looks up old messages, and the
+facts remembered about a user. Both name their sources:
 
     named_sources(body, "chat-2")    # {Source("chat-2", 3), Source("chat-1", 12)}
 """
@@ -22,11 +24,12 @@ MADE_FROM: Final = "made_from"
 """The metadata field in which a fact in a user's profile lists its source messages."""
 
 _EARLIER: Final = "earlier_sources"
-"""Data of 0.1 has the sources of corrected entries in a second field."""
+"""The metadata field in which release 0.1 listed the source messages of a remembered fact's earlier
+versions. It is still read, so that erasures find such facts."""
 
 RANGES_MAX: Final = 64
-"""The maximum number of ranges of derived messages per context. Beyond it, the two oldest ranges
-are merged."""
+"""The maximum number of seq ranges in which a context tracks its messages that copy text from other
+messages. Beyond it, the two oldest ranges are merged."""
 
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
 _SIGN: Final = "[history: "
@@ -43,7 +46,7 @@ class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
 
     ranges: tuple[Range, ...] = ()
     has_others: bool = False
-    """Whether any derived message may have its source in another context."""
+    """Whether any of these messages may have copied its text from another context."""
 
     def with_message(self, seq: int, body: bytes) -> "DerivedMessages":
         first, *rest = merged([*self.ranges, (seq, seq)])
@@ -60,8 +63,8 @@ def may_be_derived(body: bytes) -> bool:
 
 
 def named_sources(body: bytes, own_id: str) -> set[Source]:
-    """Return the messages that a message names as its sources. `own_id` is the id of its
-    context."""
+    """Return the messages from which a message took its text, if it is a remembered fact or the
+    result of a tool that looks up old messages. `own_id` is the id of the message's own context."""
     if not may_be_derived(body):
         return set()
     message = msgspec.json.decode(body)
@@ -76,8 +79,9 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
 
 
 def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
-    """Return whether a derived message in context `own_id` must be erased with its `source`.
-    `erased` has the erased seqs of the source's context, where 0 means all."""
+    """Return whether a message in context `own_id`, which took its text from `source`, must be
+    erased too. `erased` has the seqs that were erased in the source's context, where 0 means
+    all."""
     # A fact in a profile may come from any message up to its source.
     if is_profile(own_id):
         return any(seq <= source.seq for seq in erased)
@@ -94,7 +98,7 @@ def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
 
 
 def latest_sources(sources: Iterable[Source]) -> list[Source]:
-    """One source for each context: the one with the highest seq."""
+    """Reduce a list of source messages to the newest one of each context."""
     seqs: dict[str, int] = {}
     for each in sources:
         seqs[each.context_id] = max(each.seq, seqs.get(each.context_id, 0))
@@ -102,7 +106,8 @@ def latest_sources(sources: Iterable[Source]) -> list[Source]:
 
 
 def _results(value: Any, depth: int) -> Iterator[str]:
-    """The results of history tools in an output. Apps and SDKs wrap them in objects and in JSON."""
+    """Yield the strings in a tool's output that quote old messages, which begin with "[history: ".
+    Nested objects and JSON strings are searched too, because SDKs wrap outputs."""
     if isinstance(value, str) and value.startswith(_SIGN):
         yield value
     elif isinstance(value, str) and _SIGN in value and depth < _DEPTH_MAX:

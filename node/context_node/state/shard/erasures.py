@@ -1,9 +1,9 @@
-"""Tombstones of erased messages, and the record of a context's erasures.
+"""Replaces erased messages by empty placeholders (tombstones), and records which were erased.
 
     redacted(StoredMessage(3, body, info), erasures)    # {"seq": 3, "parts": [], "erased": true}
 
-A provider's own summary stands for all messages before it, so it is erased with any of them. The
-rest of its message stays.
+Some model providers put a summary of the chat into an answer. Erasing any earlier message erases
+that summary too, but not the rest of the answer.
 """
 
 from collections.abc import Iterable, Sequence
@@ -37,11 +37,13 @@ class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The context's revision after the erasure. An archive at an earlier revision still has the
     text."""
     is_whole: bool = True
-    """Whether the whole message was erased, and not just a provider's summary in it."""
+    """True if the whole message was erased. False if it lost only a summary that the model provider
+    had put into it, because that summary included an erased message."""
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
-    """The messages that are tombstones, in the order of their erasures."""
+    """Return the seqs of the messages that were erased completely, in the order of their
+    erasure."""
     return [each.seq for each in erasures if each.is_whole]
 
 
@@ -63,8 +65,9 @@ def all_redacted(
 
 
 def omitted(message: StoredMessage) -> StoredMessage:
-    """Return the placeholder that a fork stores for a message of another branch: a tombstone
-    without an id."""
+    """Return an empty placeholder for a message, without its content or id. When one branch of a
+    chat is copied to a new context, these stand in for the other branches, so that all seqs stay
+    the same."""
     return _tombstone(message, [name for name in _KEPT if name != "id"])
 
 

@@ -27,15 +27,16 @@ CHUNK_BYTES: Final = 128 << 10
 
 
 class Upload(msgspec.Struct, array_like=True):
-    """Tracks the data that a request sends before its final command: the files of its messages, or
-    the rows of a context that is being copied."""
+    """The progress of data that is too large for one log entry and arrives in several: the files of
+    an append, or the rows of a context that is being forked or restored."""
 
     context_id: str
     """The context that the data is for. Empty when a backup is restored."""
     chunks: dict[bytes, int] = {}
     """The number of chunks received so far, by file digest."""
     parts: int = 0
-    """The number of `LoadPart`s that have arrived."""
+    """The number of batches of rows that have arrived so far, when a context is being forked or
+    restored."""
     ordinal: int = 0
     """The number within the shard of the context whose rows are arriving, or 0 if there is none."""
     last_seq: int = 0
@@ -88,10 +89,11 @@ class FileChanges:
     held: dict[tuple[int, bytes], HeldFile | None] = field(default_factory=dict)
     """Changed file references, by context number and file digest. None removes the reference."""
     objects: list[tuple[bytes, str | None]] = field(default_factory=list)
-    """(file digest, name in object storage), oldest first. A name of None means that the file is
-    stored locally."""
+    """Changes to where files are stored, oldest first, as (file digest, name in object storage). A
+    name of None means that the file is in the node's own database."""
     released: set[bytes] = field(default_factory=set)
-    """Digests whose chunks or object may no longer be needed."""
+    """The digests of the files whose stored content may no longer be needed, and should be checked
+    for deletion."""
 
     def __bool__(self) -> bool:
         return bool(self.chunks or self.held or self.objects or self.released)

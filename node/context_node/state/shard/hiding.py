@@ -19,12 +19,14 @@ from context_node.state.shard.branches import Branch
 from context_windows.window.extents import Edited, Extent, Listed, Recalled, Summary, held_ranges
 from context_windows.window.ranges import Range, merged, without
 
+# Replicas must agree on this value, which is part of revision 1 of the state machine.
 RANGES_MAX = 1_000
-"""The maximum number of ranges of hidden messages per context, since revision 1 of the state
-machine. Each takes about 12 bytes of the context's record."""
+"""The maximum number of separate ranges of messages that a context may hide from the model. Each
+takes about 12 bytes of the context's record."""
 
 UNDONE_MAX = 64
-"""The number of past periods with hidden messages that a context remembers."""
+"""How many past periods a context remembers in which messages were hidden that have since been
+unhidden. Windows from those periods lack messages that are visible again."""
 
 
 class Hidden(NamedTuple):
@@ -36,8 +38,8 @@ class Hidden(NamedTuple):
     """The context's version at which the messages were hidden. Later summaries do not include
     them."""
     newest_seq: int = 0
-    """The newest seq when the messages were hidden. A provider's summary in a later message does
-    not include them."""
+    """The context's newest seq when these messages were hidden. A summary that the model provider
+    wrote up to that seq may include them, and must be hidden too."""
 
 
 class Hiding(msgspec.Struct, frozen=True, array_like=True):
@@ -48,11 +50,13 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     """The messages hidden by clearing the context, contiguous from seq 1. The opening system
     messages stay visible."""
     undone: tuple[Range, ...] = ()
-    """The versions whose windows may lack messages that are visible again."""
+    """The ranges of context versions during which messages were hidden that have since been
+    unhidden. A window from such a version may lack messages that should now be in it."""
 
     @property
     def cleared_seq(self) -> int:
-        """The last message that is cleared; 0 if none is."""
+        """The seq up to which the user has cleared the chat, hiding its messages from the model, or
+        0."""
         return self.cleared[-1].last if self.cleared else 0
 
     def with_hidden(self, ranges: Sequence[Range], version: int, newest_seq: int = 0) -> "Hiding":
@@ -86,8 +90,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=hidden, undone=undone)
 
     def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
-        """Return a copy in which the context is cleared up to `seq`. A lower seq than before, or 0,
-        shows messages again."""
+        """Return a copy in which the chat is cleared up to `seq`, so that the model no longer gets
+        those messages. A lower seq than before makes the messages after it visible again."""
         cleared, undone = self._without(self.cleared, [(seq + 1, self.cleared_seq)], version)
         if seq > self.cleared_seq:
             cleared += (Hidden(self.cleared_seq + 1, seq, version, newest_seq),)
@@ -98,8 +102,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def _without(
         self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
     ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
-        """Remove `ranges` from the hidden `entries`. Return the remaining entries and the new value
-        of `undone`."""
+        """Unhide the messages in `ranges` at `version`. Return the `entries` that stay hidden, and
+        `self.undone` extended by the versions during which those messages were hidden."""
         kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
         for each in entries:
             rest = without([each[:2]], ranges)
@@ -109,8 +113,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
 
     def up_to(self, last_seq: int, version: int) -> "Hiding":
-        """Return the hidden ranges for a copy of the context that ends at `last_seq` and gets its
-        first window at `version`."""
+        """Return which messages are hidden in a copy of the context, such as a fork, that has only
+        the messages up to `last_seq` and starts at `version`."""
 
         def cut(entries: Iterable[Hidden]) -> tuple[Hidden, ...]:
             return tuple(
@@ -123,8 +127,9 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return Hiding(cut(self.hidden), cut(self.cleared), tuple(undone))
 
     def on_branch(self, prompt_seq: int, provider_summaries: Sequence[int]) -> list[Hidden]:
-        """Return all hidden ranges on a branch whose opening system messages end at `prompt_seq`. A
-        message that contains a provider's summary of hidden messages is hidden too."""
+        """Return all ranges of messages that the model must not get: those hidden one by one, those
+        cleared except for the system prompt (up to `prompt_seq`), and any message in
+        `provider_summaries` that summarizes them."""
         entries = [*self.hidden]
         for each in self.cleared:
             if each.last > prompt_seq:

@@ -14,7 +14,8 @@ from typing import Any, Final
 import msgspec
 
 EVERY: Final = 0
-"""The index term that every context has."""
+"""The key under which every context is entered in the index for lists of contexts, so that a list
+without a filter finds them all."""
 
 WIDE: Final = 1
 """The index term for contexts with too many metadata fields to index (`FIELDS_MAX`). A list that
@@ -23,8 +24,8 @@ filters by metadata must check each of these contexts."""
 FIELDS_MAX: Final = 32
 
 COLONS_MAX: Final = 3
-"""A context id is indexed by its prefix up to each of this many colons, and up to its first
-separator."""
+"""How many colon-separated prefixes of a context id are indexed, to speed up lists by prefix. For
+"a:b:c:d:e" these are "a:", "a:b:" and "a:b:c:"."""
 
 _SEPARATOR: Final = re.compile(r"[._:~@-]")
 _UUID_START: Final = re.compile(r"[0-9a-f]{8}-")
@@ -46,7 +47,8 @@ def index_terms(context_id: str, metadata: bytes, problems: Sequence[str] = ()) 
 
 
 def indexed_prefixes(text: str) -> list[str]:
-    """The indexed prefixes of all ids that begin with `text`, the shortest first."""
+    """Return the prefixes under which a context id that begins with `text` is indexed, shortest
+    first. "acme:ann:chat" gives "acme:" and "acme:ann:"."""
     first = _SEPARATOR.search(text)
     if first is None:
         return []

@@ -45,7 +45,8 @@ class NoteUsage(msgspec.Struct, frozen=True, array_like=True, tag="charge/1"):
 
 
 def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
-    """By how much each count has risen; negative if it has fallen."""
+    """Return the token usage `after` minus the usage `before`, field by field. Counts may be
+    negative."""
     pairs = zip(before.counts, after.counts, strict=True)
     return TokenUsage(after.model, *[new - old for old, new in pairs])
 

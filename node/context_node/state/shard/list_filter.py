@@ -40,7 +40,8 @@ class ListFilter:
         self._request = request
 
     def matches(self, context_id: str, meta: ContextMeta) -> bool:
-        """Whether the list has this context."""
+        """Return whether a context has the status, id prefix, metadata and problem that the request
+        asks for."""
         if meta.status not in self.statuses or not context_id.startswith(self.prefix):
             return False
         if self._request.attention and self._request.attention not in problems(meta):
@@ -50,10 +51,11 @@ class ListFilter:
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
 
     def skips(self, context_id: str) -> bool:
-        """Whether the list leaves out this context because it is not a chat. A list by metadata
-        skips profiles, and any list skips checkpoints unless its prefix asks for them. A list of
-        all statuses skips nothing, because erasures and exports rely on it."""
+        """Return whether to leave a context out of the list because it is not a chat. LangGraph
+        checkpoints are left out unless the prefix asks for them. Contexts that store a user's
+        remembered facts are left out when filtering by metadata."""
         request = self._request
+        # Erasures and exports list all statuses, and must find every context.
         if request.status == "any":
             return False
         if CHECKPOINTS_SIGN in context_id:

@@ -1,8 +1,9 @@
-"""The commands that load contexts into a shard: from a backup, from the archive, or as a fork.
+"""The commands that copy whole contexts into a shard: from a backup, from the archive, or from
+another context (a fork).
 
-A load is a series of numbered parts, and a shard applies each once. The parts have rows in the form
-in which a state database stores them. Clients see nothing of a context until it is complete. A load
-is an `Upload` with rows, so it ends as an upload does if its request dies.
+A copy is sent as numbered parts with ready-made database rows, and the shard applies each part
+once. Clients see nothing of a context until it is complete. A copy is tracked like a file upload,
+so its rows are cleaned up in the same way if its request dies.
 """
 
 import msgspec
@@ -14,14 +15,17 @@ ROW_BYTES = 50
 """The typical size of the row of a message id or an idempotency key."""
 
 PART_MESSAGES_BYTES_MAX = 2 << 20
-"""The maximum uncompressed size of the messages that one log entry copies into a shard, not
-counting the last message. A flush unpacks and indexes them in one step."""
+"""The uncompressed bytes of messages at which a restore or fork starts a new log entry. An entry
+may exceed this by one message. The limit exists because a replica unpacks and indexes an entry in
+one step."""
 
 IdRow = tuple[bytes, int, int, int, bytes]
-"""(hash of a message id, seq, version, estimate, digest)."""
+"""The database row that detects a retried append of a message: (hash of the message's id, seq,
+context version, token estimate, hash of the content)."""
 
 KeyRow = tuple[bytes, int, int, bytes, bytes]
-"""(hash of an idempotency key, number, time, digest, result)."""
+"""The database row of an idempotency key: (hash of the key, its serial number, time of use in ms,
+hash of the request, encoded result)."""
 
 
 class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -31,17 +35,19 @@ class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
     id: str
     record: bytes
     preamble: bytes = b""
-    """Its own instructions and tools as they are stored, if it has any."""
+    """The copied context's own instructions and tools in their stored encoding, or empty if it has
+    none."""
     files: list[tuple[bytes, HeldFile]] = []
-    """The context's files with their digests. All chunks have been sent by now, except for
-    `lost_files`."""
+    """The copied context's files, as (digest, description). Their content was sent earlier, except
+    for those in `lost_files`."""
     lost_files: list[bytes] = []
     """The digests of files that are missing from the backup. Reading such a file reports it as
     corrupt."""
 
 
 class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Rows of one context. The next batch belongs to the same context, unless this has an `end`."""
+    """A batch of database rows of one context that is being restored or forked. In a backup with
+    many contexts, `end` marks the last batch of each."""
 
     first_seq: int = 0
     messages: list[bytes] = []
@@ -51,8 +57,8 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
     rewrites: list[tuple[int, bytes]] = []
     """The context's past windows, as (version, record)."""
     end: ContextEnd | None = None
-    """Completes a context from a backup. Forks and restores from the archive use a `Completion`
-    instead."""
+    """When a backup is restored, the context's id, settings and window, set only on its last batch
+    of rows. Other kinds of copy send these in a `Completion`."""
     patched: list[PatchedRow] = []
     """Changes to message metadata. A later row replaces an earlier row with the same seq."""
     chunks: list[tuple[bytes, int, bytes]] = []
@@ -77,16 +83,19 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True):
-    """The data that completes a fork or a restore from the archive, and the repairs that the
-    context still needs."""
+    """The final data of a context that is forked or restored from the archive: its settings and
+    window, and any work left to do, such as erasing messages again."""
 
     end: ContextEnd
     patched: tuple[PatchedRow, ...] = ()
-    """The patched metadata of its messages."""
+    """The changes that were made to the metadata of the copied messages after they had been
+    appended."""
     is_rebuilt: bool = False
-    """Whether the window is built again from the newest messages, because some were lost."""
+    """Whether the restored context's window must be rebuilt from its newest messages, because some
+    of its messages were lost."""
     erasures: tuple[int, ...] = ()
-    """Messages that were erased after the archive got them."""
+    """The seqs of the messages that were erased after they had been archived, and must be erased
+    again in the restored context."""
 
 
 class ShardRestore(msgspec.Struct, frozen=True):
@@ -95,9 +104,10 @@ class ShardRestore(msgspec.Struct, frozen=True):
     backup: str
     """Identifies the backup. Empty if there was no restore."""
     parts: int
-    """Number of parts that the shard has applied, while the restore runs."""
+    """How many of the backup's numbered batches of rows the shard has applied, while the restore is
+    running."""
     is_running: bool
-    """Whether the shard waits for more parts. It serves no client until then."""
+    """Whether the shard is still being restored. It serves no clients during that time."""
     has_contexts: bool
 
 
@@ -107,7 +117,8 @@ class ClusterRestore(msgspec.Struct, frozen=True):
     shards: list[ShardRestore]
     """The progress of each shard, in order of shard number."""
     kept_policies: list[str] = []
-    """Only when a restore begins: policies of the cluster that differ from those of the backup."""
+    """The names of the policies that the cluster keeps, although the backup has other settings for
+    them. Set only in the response that begins a restore."""
 
 
 class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
@@ -117,8 +128,8 @@ class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
     at_ms: int
     part: LoadPart
     start: Upload | None = None
-    """Set on part 1 to begin copying a single context. Restoring a backup begins with
-    `BeginRestore` instead."""
+    """Describes the context to copy, and is set only on the first batch of a fork or of a restore
+    from the archive."""
 
 
 CANCELLED = "cancelled"
@@ -127,34 +138,38 @@ restore."""
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
-    """The state of the latest backup restore in a Raft group. The cluster-wide group uses only
-    `backup`."""
+    """Which backup was last restored into a shard, and whether that is still in progress."""
 
+    # The cluster-wide Raft group, which restores only policies, uses just this field.
     backup: str = ""
     is_running: bool = False
     incarnation_base: int = 0
-    """The offset for incarnations, the numbers that tell apart contexts with the same id. It is the
-    time of the restore, so no number from the old cluster is reused. Restored contexts get this
-    value, and later ones add their log index."""
+    """Each context has a number (its incarnation) that tells it from earlier contexts with the same
+    id: this base plus the log index of its creation. A restore sets the base from the clock, so
+    that no number from the old cluster is reused. Restored contexts get the base itself."""
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):
-    """Close an empty shard to clients in order to restore a backup. `next_ordinal` detects any
-    context created since the leader checked. If `backup` is `CANCELLED`, begin undoing the restore
-    instead."""
+    """Close an empty shard to clients in order to restore a backup. It is refused if the shard's
+    counter of created contexts no longer equals `next_ordinal`. If `backup` is `CANCELLED`, the
+    command instead begins to undo an unfinished restore."""
 
     at_ms: int
     backup: str
     next_ordinal: int
     reached_ms: int = 0
-    """The time of the backup, if that is in the future. Erasures from now on come after it."""
+    """The backup's timestamp, if a wrong clock put it in the future. The shard keeps it so that
+    later erasures still count as newer than the backup."""
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):
-    """Open a shard to clients after `parts` parts. `is_cancelled` also forgets the restore.
+    """Finish restoring a backup that was sent in `parts` batches, and open the shard to clients.
+    With `is_cancelled`, the shard also forgets which backup it was, so that a restore can start
+    afresh.
 
-    Restored rows can be read only from the database. So a replica flushes before it applies this
-    command."""
+    A replica must write its pending rows first, because restored contexts can be read only from the
+    database.
+    """
 
     at_ms: int
     backup: str

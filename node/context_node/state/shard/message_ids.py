@@ -57,15 +57,16 @@ def first_result(
 
 
 def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
-    """Return whether two messages can have been consecutive in one append. If that append revised
-    the first, other messages may lie between them."""
+    """Return whether two stored messages could have been sent one after the other in a single
+    append, to check that a request is a true retry."""
+    # If the append updated the first message, other messages may lie between the two.
     is_revised = len(before.digest) > DIGEST_BYTES and before.version == row.version
     return tree.parent(row.seq) == before.seq or (is_revised and before.seq < row.seq)
 
 
 FORMER_MAX = 32
-"""The maximum number of a message's earlier revisions for which a retry is recognised. A revision
-saved as a delta counts twice."""
+"""For how many earlier saves of a streaming message a hash is kept, so that a late retry of such a
+save is recognised. A save that sent only the new text takes two hashes."""
 
 DIGEST_BYTES = 16
 _FORMER = Struct(f">{DIGEST_BYTES}sQQ")
@@ -74,28 +75,31 @@ DIGESTS_BYTES_MAX = DIGEST_BYTES + FORMER_MAX * _FORMER.size
 
 
 def is_id_digest(digest: bytes) -> bool:
-    """Return whether these bytes have a valid length for `IdRow.digest`."""
+    """Return whether these bytes have a valid length for the stored hashes of a message: its
+    content hash, followed by a fixed-size entry for each earlier save."""
     return len(digest) <= DIGESTS_BYTES_MAX and len(digest[DIGEST_BYTES:]) % _FORMER.size == 0
 
 
 def with_former(digest: bytes, former: IdRow) -> bytes:
-    """Return a message's new digest, followed by the digests and results of its recent revisions.
-    These keep a late retry from restoring old content."""
+    """Return the hashes to store for an updated message: its new `digest`, followed by the hashes
+    and results of its recent saves. A late retry of such a save is then recognised, and does not
+    bring back old content."""
     last = _FORMER.pack(former.digest[:DIGEST_BYTES], former.version, former.estimate)
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
 
 
 def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
-    """Add the hash of a delta request to a message id's row, so that a retry of the delta is
-    recognised."""
+    """Return a message's row with one more request hash: that of a save which sent only the new
+    text. A retry of that save is then recognised."""
     own, formers = row.digest[:DIGEST_BYTES], row.digest[DIGEST_BYTES:]
     digests = own + _FORMER.pack(delta_digest, row.version, row.estimate) + formers
     return IdRow(row.seq, row.version, row.estimate, digests[:DIGESTS_BYTES_MAX])
 
 
 def find_revision(row: IdRow, digest: bytes) -> IdRow | None:
-    """Return a message id's row as it was when the content had this digest, or None if no
-    remembered revision matches. An erased message matches any digest."""
+    """Check whether a message was already saved with the content that has this `digest`. Return the
+    seq, version and token estimate of that save, or None. An erased message matches any digest, so
+    a retry cannot bring it back."""
     if row.digest[:DIGEST_BYTES] in (digest, ERASED_DIGEST):
         return row
     for former, version, estimate in _FORMER.iter_unpack(row.digest[DIGEST_BYTES:]):

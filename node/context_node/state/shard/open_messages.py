@@ -11,13 +11,14 @@ import msgspec
 
 from context_windows.formats.reading.usage import TokenUsage
 
+# Replicas must agree on these limits, which are part of revision 1 of the state machine.
 OPEN_MS = 600_000
-"""How long after its last save an unfinished message becomes final, if a newer message exists. Part
-of revision 1 of the state machine."""
+"""How long a streaming message can still be updated after its last save. A chat's newest message
+has no such time limit."""
 
 FOLLOWERS_MAX, FOLLOWER_BYTES_MAX = 100, 4 << 20
-"""An unfinished message becomes final once more than this many messages or bytes follow it. Part of
-revision 1 of the state machine."""
+"""A streaming message can no longer be updated once more than this many messages, or bytes, have
+been appended after it."""
 
 
 class OpenMessage(msgspec.Struct, array_like=True):
@@ -34,10 +35,11 @@ class OpenMessage(msgspec.Struct, array_like=True):
     """Whether this answer arrived after the user's next message, and was placed before it in the
     window."""
     is_recorded: bool = False
-    """Whether the most recently recorded window includes this message."""
+    """Whether a snapshot of the window has been stored since this streaming message was last saved.
+    If so, its next update must store a new snapshot."""
     has_cut_bounds: bool = False
-    """Whether the token counts of the message's truncated forms are only upper bounds, as they are
-    after a delta."""
+    """Whether the message has only upper bounds for the tokens that it would take if compaction
+    truncated it. This is the case after a save that sent only the new text."""
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

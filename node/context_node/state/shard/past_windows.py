@@ -1,8 +1,7 @@
-"""Windows as they were at earlier versions: what a model saw when it answered.
+"""Reconstructs earlier versions of a window, to show what a model saw when it answered.
 
-Each rewrite stores the window that it leaves. Until the next one a window only grows at its end
-(W4). So the window at a version is that of the last rewrite up to it, with the messages that were
-appended since.
+A snapshot is stored whenever a window is compacted or edited. Between snapshots it only grows at
+its end (W4), so any version is the last snapshot before it plus the messages appended since.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -39,7 +38,8 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     recalled quotes is stored only in the snapshot that introduced it."""
 
     last_seq: int
-    """The newest message at that time; -1 if the windows up to the next record are unknown."""
+    """The context's newest seq when this snapshot of its window was taken. -1 marks the snapshot of
+    a restored context whose earlier windows are unknown."""
     extents: list[Extent]
     forced: bool = False
     stable_seq: int = 0
@@ -47,11 +47,13 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewritten_version: int = 0
     why: Why = UNCHANGED
     head: int | None = None
-    """The last message of the branch that was active, or None if that was the newest message."""
+    """The seq at which the chat's active branch ended when this snapshot was taken, or None if that
+    was `last_seq`."""
     base_version: int | None = None
     """After a branch switch, the version of the past window from which this window was built."""
     uncovered: tuple[Range, ...] = ()
-    """The messages whose summaries an erasure has taken from this window, ascending."""
+    """The ascending seq ranges that this snapshot of a window no longer represents, because their
+    summary included an erased message and was removed."""
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
     """The unfinished messages in the window, including any that were left out for being empty."""
@@ -62,7 +64,7 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def head_seq(self) -> int:
-        """The last message of the branch that was active."""
+        """The seq at which the chat's active branch ended when this snapshot was taken."""
         return self.last_seq if self.head is None else self.head
 
 
@@ -124,8 +126,9 @@ def _open_seqs(context: Context) -> tuple[int, ...]:
 
 
 def restored_record(context: Context) -> bytes:
-    """The record at version 0 of a context that was restored from an archive. It has the summaries
-    of the window, and says that earlier windows are unknown."""
+    """Encode the snapshot that stands in for the earlier windows of a context restored from the
+    archive. Stored as version 0, it marks those windows as unknown, and holds the text of the
+    current summaries for later snapshots to refer to."""
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, WithBody)
     ]
@@ -173,9 +176,9 @@ class PastWindow(NamedTuple):
 
     window: Window
     last_seq: int
-    """The newest seq at that time; 0 without messages."""
+    """The context's newest seq when it had this window, or 0 if it had no messages."""
     head_seq: int
-    """The last message of the branch that was active."""
+    """The seq at which the chat's active branch ended when it had this window."""
 
 
 def past_window(

@@ -1,12 +1,11 @@
-"""Named policies, and the configuration and strategy that a context gets from them.
+"""Named policies, and the settings that a context gets from them.
 
-The system group numbers the generations; a shard only accepts newer ones. Each policy in the log
-can be parsed by the revision that wrote it. A policy that this revision cannot parse acts as the
-default strategy.
+Each setting comes from the context's own requests, or else from its policy, or else from the
+cluster's defaults. Changing a policy writes to no context: each picks up the new values when it is
+next used.
 
-Each value of a context's configuration comes from its requests, from its policy as that is now, or
-from the cluster's defaults, in this order. A changed policy touches no context: each one gets the
-new values when it is next used. The functions for that return new values or raise.
+The cluster-wide Raft group numbers a policy's versions (generations), and a shard accepts only
+newer ones. A policy that this release cannot parse acts as the default strategy.
 """
 
 from dataclasses import dataclass, field
@@ -81,7 +80,8 @@ def parse_policy(
 
 @lru_cache(maxsize=256)  # each append asks
 def strategy_or_default(name: str, config: bytes) -> Strategy:
-    """The strategy of a policy, or the default strategy if this revision cannot parse it."""
+    """Parse a policy's compaction strategy from its name and JSON config. Return the default
+    strategy if this release cannot parse them."""
     try:
         return parse_strategy(name, msgspec.json.decode(config))
     except (InvalidPolicy, msgspec.DecodeError):
@@ -98,7 +98,8 @@ def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
 
 
 def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> Recall | None:
-    """Return a context's recall settings, from its inline or its named policy."""
+    """Return a context's settings for quoting relevant older messages in its window, or None if its
+    policy has none."""
     if spec.ref is None:
         return spec.recall
     return policies[spec.ref].record.recall if spec.ref in policies else None
@@ -248,14 +249,16 @@ def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
 
 
 def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
-    """Return `config` with the policy that it follows now, and with that policy's values."""
+    """Bring a context's configuration up to date: switch to the current default policy if the
+    context has chosen none, and take over the policy's current budget and ratios."""
     return with_policy(replace(config, policy=followed_spec(config, policies)), policies)
 
 
 def retaining_policy(
     config: Config, created_at_ms: int, policies: dict[str, Policy]
 ) -> PolicyRecord | None:
-    """Return the policy that decides how long a context is kept, if any. It may be deleted."""
+    """Return the named policy that decides how long a context is kept, or None. This can be a
+    deleted policy, because deleting a policy must not make its contexts expire sooner."""
     if policy := policies.get(followed_spec(config, policies).ref or ""):
         return policy.record
     # A chat that was idle for the whole life of a default policy has never stored its name.
@@ -265,7 +268,8 @@ def retaining_policy(
 
 
 def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
-    """Return when a change of policies last gave a context another retention, or 0."""
+    """Return when the retention that a context inherits from a policy last changed, or 0 if never.
+    A grace period before purging starts at that time."""
     if not config.follows_default:
         named = policies.get(config.policy.ref or "")
         return named.record.retention_since_ms if named else 0
@@ -280,11 +284,11 @@ def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
 def _ratios(
     sources: Sources, record: PolicyRecord | None, derived: float
 ) -> tuple[float | None, float | None]:
-    """Return the ratios at which compaction starts (trigger) and stops (target).
+    """Return the shares of the budget at which compaction starts (trigger) and stops (target).
 
-    Each comes from the request, the policy or the cluster, in this order. A source that sets the
-    trigger hides the targets of later sources. An inherited target is dropped unless it is below
-    the trigger, which defaults to `derived`.
+    Each comes from the request, or else the policy, or else the cluster. The target never comes
+    from further down that list than the trigger. An inherited target is ignored unless it is below
+    the trigger, or below `derived` if no trigger is set.
     """
     trigger, target = sources.trigger_ratio, sources.target_ratio
     if trigger is not None:
@@ -330,8 +334,9 @@ def _first(*values: Any) -> Any:
 def changed_configs(
     meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
 ) -> tuple[Config, Config | None]:
-    """Return the configuration in force after a command, and the context's own configuration if
-    that differs. Raises `PolicyNotFound`, `PolicyDeleted` or `Unprocessable`."""
+    """Apply a command's settings to a context's configuration. Return the configuration to use now,
+    and the permanent one if temporary settings override it (otherwise None). Raises
+    `PolicyNotFound`, `PolicyDeleted` or `Unprocessable`."""
     own = meta.overridden or meta.config
     # Only a new reference is checked, because a context may keep a deleted policy.
     if command.policy is not None and command.policy not in (own.policy, meta.config.policy):
@@ -347,8 +352,9 @@ def changed_configs(
 
 
 def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
-    """Apply a command's settings to a configuration. Omitted values stay, unless they follow the
-    model and the model changes."""
+    """Return a configuration updated with a command's settings. Omitted settings keep their values,
+    except that a new model brings its own budget and tokenizer where these were never set
+    explicitly."""
     target = old.target_ratio if command.target_ratio is None else command.target_ratio
     defaults = command.defaults
     # Repeating the model's alias without `model_family` keeps the known model.
@@ -414,7 +420,8 @@ def _checked(config: Config, policies: dict[str, Policy]) -> Config:
 
 
 def changed_metadata(old: bytes, command: PutConfig) -> bytes:
-    """The metadata after a PUT. Raises `TooLarge`."""
+    """Return a context's metadata after a PUT: the command's metadata, or else `old`, with any
+    missing default fields added. Raises `TooLarge` if the defaults make it too large."""
     metadata = old if command.metadata is None else command.metadata
     if command.default_metadata is None:
         return metadata
@@ -441,7 +448,8 @@ def merge_patch(target: bytes, patch: bytes) -> bytes:
 
 
 def _advice(name: str) -> str:
-    """What to do about a reference to a policy that does not exist."""
+    """Return the hint for a "no such policy" error. If `name` is really the name of a compaction
+    strategy, the hint shows how to use that strategy."""
     if name in COMPACTORS:
         return (
             f'the strategy of that name needs a stored policy: send {{"strategy": "{name}",'

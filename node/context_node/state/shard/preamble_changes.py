@@ -23,8 +23,8 @@ class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     digest: bytes = b""
     sizes: Sizes = Sizes()
     version: int | None = 0
-    """The version since which the context has had these instructions and tools. None while a
-    command has changed them but has not yet recorded the new window."""
+    """The context version at which these instructions and tools took effect. It is None only while
+    the command that changes them is being applied."""
 
 
 class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
@@ -60,7 +60,8 @@ def changed_preamble(
 
 
 def not_counted() -> Stale:
-    """The error for a command whose token counts are outdated. The proposer counts again."""
+    """Build the error for a command whose instructions or tools lack an up-to-date token count. It
+    makes the leader count them and try again."""
     return Stale(
         "The instructions, the tools or the model changed during the request; retry.",
         retry_after_s=1,

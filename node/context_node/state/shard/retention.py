@@ -1,11 +1,10 @@
-"""Retention: when an idle context expires.
+"""Decides when an idle context expires.
 
-A retention is a text such as `30d` or `forever`. That of the context counts, else that of its named
-policy, else the cluster's. A context is idle since its last write; reads do not count.
+A retention is a duration such as `30d`, or `forever`. A context uses its own retention, or else its
+policy's, or else the cluster's. The time runs from the last write; reads do not count.
 
-After a restore, an outage or a jump of the clock, contexts look idle although no client could
-write. So a shard then holds back expiry for `HOLD_MS`, or for a context's retention if that is
-shorter.
+After a restore, an outage or a clock jump, contexts look idle although no client could write.
+Expiry is then suspended for `HOLD_MS`, or for a context's retention if that is shorter.
 """
 
 import re
@@ -19,24 +18,30 @@ from context_node.base.durations import STORED_RETENTION_PATTERN, parse_duration
 FOREVER: Final = "forever"
 
 RETENTION_MS_MAX: Final = 100 * 365 * 86_400_000
-"""A longer retention counts as `FOREVER`."""
+"""The longest finite time for which idle contexts can be kept: 100 years. A longer setting means
+forever."""
 
 WATCH_MS: Final = 10 * 60_000
-"""Interval at which the leader logs its time, while contexts of the shard can expire."""
+"""How often the leader writes its current time to the Raft log, while any context can expire. A gap
+in these entries reveals an outage, after which expiry is suspended."""
 
 GAP_MS: Final = 3 * WATCH_MS
-"""A gap between the leader's logged times above which we assume an outage or a clock jump."""
+"""The leader regularly writes its time to the Raft log. If two such times are further apart than
+this, an outage or a clock jump is assumed, and the expiry of idle contexts is suspended."""
 
 HOLD_MS: Final = 86_400_000
 
 
 class RetentionState(msgspec.Struct, frozen=True, array_like=True):
-    """What a shard needs to decide on expiry."""
+    """A shard's state for expiring idle contexts: the default retention, and the times that reveal
+    an outage or a clock jump."""
 
     default: str = ""
-    """The retention of the cluster; empty without one."""
+    """How long idle contexts are kept if neither they nor their policy say so, such as `30d`. Empty
+    if the cluster has no default."""
     watched_at_ms: int = 0
-    """The time that the leader last logged, or 0 while no context can expire."""
+    """The time in the leader's last periodic log entry, by which outages and clock jumps are
+    detected. 0 while no context can expire."""
     held_at_ms: int = 0
     """The time of the last restore, outage or jump of the clock."""
 
@@ -52,8 +57,9 @@ class RetentionState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retention/1"):
-    """Log the leader's time and the cluster's default retention. `is_used` says whether any context
-    can expire."""
+    """A periodic log entry with the leader's time and the cluster's default retention. A gap
+    between these entries reveals an outage, which must not make contexts expire. `is_used` says
+    whether any context can expire."""
 
     at_ms: int
     default: str
@@ -71,8 +77,9 @@ class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/
 
 
 def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
-    """Return the retention state after the leader has logged its time. A gap since the last time
-    suspends expiry."""
+    """Return a shard's retention state after the leader's periodic time entry. If the previous
+    entry is too far off, as after an outage or a clock jump, the expiry of contexts is
+    suspended."""
     # Use the leader's time, because the shard's clock stays ahead once a wrong clock has advanced
     # it.
     now_ms = command.at_ms

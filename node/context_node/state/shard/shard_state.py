@@ -1,8 +1,8 @@
-"""The state of a shard in memory, and the steps that its commands share.
+"""The state of a shard in memory, and the helpers that its commands share.
 
-Invariants: every change of a context is noted in `changes`; the plan for a window follows from the
-log alone. So does whether an idempotency key is known: from command times and key numbers, not
-from the rows that a replica has deleted so far (W5).
+Invariants: every change to a context is queued in `changes` for the database. How a window is
+compacted depends only on the log. So does whether an idempotency key has expired, regardless of
+when a replica deletes its row (W5).
 """
 
 from collections.abc import Sequence
@@ -60,25 +60,29 @@ KEYS_PER_SWEEP = 32
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """A notice for the subscribers of a context. `kind` is `message`, `compaction`, `configured`,
-    `tombstoned`, `purged` or `message_erased`. Four kinds have no id: `erased` when the archive
-    has erased contexts, `restored` when the shard has the contexts of a backup, `discarded` when an
-    upload ends without its message, and `clock_reset` when the shard's time has gone back."""
+    """Tells a context's subscribers what a command has done. `kind` is, for example, `message`,
+    `compaction`, `configured`, `tombstoned`, `purged` or `message_erased`.
+
+    Four kinds concern the whole shard, and have an empty `context_id`: `erased` (the archive has
+    deleted purged contexts), `restored` (a backup was restored), `discarded` (an upload was
+    abandoned) and `clock_reset`.
+    """
 
     kind: str
     context_id: str
     first_seq: int = 0
     """The seq of the first message in `bodies`, or of the erased one."""
     bodies: Sequence[bytes] = ()
-    """New messages."""
+    """The JSON of each message that the command has appended or updated."""
     compacted: bool = False
-    """Whether the command also rewrote the window."""
+    """Whether the command compacted the window, or otherwise changed it before its end."""
     forced: bool = False
     """Whether messages were evicted only to stay within the budget (W1), although the policy would
     have kept them."""
+    # Metrics do not count this as a compaction.
     over_budget: bool = False
-    """Whether the window exceeds its budget although nothing more can be removed. Metrics do not
-    count this as a compaction."""
+    """Whether the window still exceeds its budget, because none of its remaining messages may be
+    removed."""
     grown: bool = False
     """Whether the first message in `bodies` is an update of an existing message."""
     is_delta: bool = False
@@ -86,8 +90,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     metadata: bytes = b""
     """For a `metadata` event, the message's complete metadata after the patch, as JSON."""
     is_withdrawal: bool = False
-    """Whether quotes of other contexts were removed from the window, and must be wiped from disk
-    too."""
+    """Whether the command removed quotes from the user's other chats, for example after an erasure
+    there. Their old bytes must then be wiped from disk too."""
 
 
 CommandOutcome = tuple[CommandResult, Event | None]
@@ -108,21 +112,23 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """The furthest time that a wrong clock has reached, before a clock reset or in a restored
-        backup."""
+        """If the shard's clock, or that of a restored backup, was once wrongly ahead, the latest
+        time that it showed. Erasures record it, so that they count as newer than backups with such
+        future dates."""
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
         """The cluster's nodes and settings. Only the cluster-wide Raft group uses this."""
         self.erasures: dict[tuple[str, int], None] = {}
-        """Purged contexts, as (id, incarnation), that the archive may still hold; oldest purge
-        first."""
+        """The purged contexts that must still be deleted from the archive, oldest first. Each is
+        (id, the number that tells apart contexts with that id)."""
         self.withdrawals: dict[int, Withdrawal] = {}
-        """The quotes that must still be removed from other contexts, by the index of the log entry
-        that withdrew them."""
+        """The pending tasks to remove erased or hidden text from the other chats that quoted it, by
+        the index of the log entry that created each task."""
         self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """The log index of the last withdrawal of quotes, for recall scopes that have no entry in
-        `withdrawn_indexes`."""
+        """A search across a user's chats is refused if it began before this log index, because it
+        may have found text that was erased since. Users with a recent erasure have their own index
+        in `withdrawn_indexes`."""
         self.erased_messages = 0
         """The number of message erasures so far. A backup uses it to detect new erasures."""
         self.archive_id = ""
@@ -145,7 +151,8 @@ class ShardState:
         self._stamp = (-1, b"")
 
     def timestamp(self) -> bytes:
-        """The command time as RFC 3339."""
+        """Return the shard's clock, which is the latest time of any applied command, in RFC 3339
+        format."""
         if self._stamp[0] != self.clock_ms:
             self._stamp = (self.clock_ms, timestamp(self.clock_ms).encode())
         return self._stamp[1]
@@ -185,13 +192,14 @@ class ShardState:
     def remember(
         self, context: Context, use: KeyUse | None, rules: Rules, result: CommandResult
     ) -> None:
-        """Store the result of a command under its idempotency key, if it has one, and forget keys
-        that are too old. Forgotten keys stay forgotten even if a setting grows, because some
-        replicas may have deleted them already."""
+        """Store a command's result under its idempotency key, if it has one, so that a retry gets
+        the same result. Also expire the context's oldest keys."""
         if use is None:
             return
         keys = context.meta.keys
         keys.newest += 1
+        # Expired keys stay expired even if a limit is raised, because some replicas may have
+        # deleted them already.
         keys.first = max(keys.first, keys.newest - rules.keys_max + 1)
         keys.since_ms = max(keys.since_ms, self.clock_ms - rules.keys_ttl_ms + 1)
         context.fresh_keys[use.key] = KeyRow(keys.newest, self.clock_ms, use.digest, result)
@@ -200,8 +208,9 @@ class ShardState:
             self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
-        """Move a context's reference from the named policy `old` to `new`, and record its tokenizer
-        with the new policy."""
+        """Update the counts of contexts per named policy when a context moves from policy `old` to
+        `new`. Also register the context's `tokenizer` with `new`, so that the policy's future
+        instructions are counted with it."""
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
             self.changes.touch_policy(self.policies[new].record)
@@ -259,7 +268,8 @@ class ShardState:
         return self.build_plan(meta.config, messages_budget(meta), rules)
 
     def limits(self, context: Context) -> Limits:
-        """The limits under which the next command will compact the window."""
+        """Return a context's current budget and a checksum of its model and policy, to compare with
+        the settings under which its window was built."""
         plan, config = context.plan, context.meta.config
         if plan is None or self.follows_newer_policy(context):
             plan = self.live_plan(context, NEWEST_RULES)  # Limits are the same under all rules.
@@ -307,7 +317,8 @@ class ShardState:
         return Plan(budget, trigger, target, strategy, rules.window_items_max, revision=revision)
 
     def follows_newer_policy(self, context: Context) -> bool:
-        """Whether the named policy is newer than the generation that last compacted the window."""
+        """Return whether a context's named policy has changed since it was last applied to the
+        context's window."""
         ref = context.meta.config.policy.ref
         return ref is not None and self._generation(ref) != context.meta.window.policy_generation
 
@@ -367,14 +378,15 @@ class ShardState:
         return event
 
     def recalls_in(self, meta: ContextMeta, scope: RecallScope) -> bool:
-        """Return whether a context may recall messages from the other contexts in `scope`, which
-        must be of the same tenant."""
+        """Return whether a context's policy and metadata allow it to quote the chats in `scope`,
+        usually those of one user. The caller must check that the tenant is the same."""
         settings = recall_for(meta.config.policy, self.policies)
         return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
 
     def leave_scope(self, context: Context) -> bool:
-        """Remove quotes of other contexts that this context may no longer recall. Return whether
-        the window has changed, in which case the caller must call `note_rewrite`."""
+        """Remove a window's quotes from other chats if the context may no longer read those chats,
+        as after a change of its user or policy. Return whether the window has changed, in which
+        case the caller must call `note_rewrite`."""
         meta, window = context.meta, context.window
         if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
             return False
@@ -396,12 +408,15 @@ class ShardState:
         is_trimmed: bool = False,
         margin: int | None = None,
     ) -> None:
-        """Record that a window has changed other than by growing at its end, and store a snapshot.
+        """Record that a window was compacted or edited, rather than just appended to, and store a
+        snapshot of it.
 
         Args:
-            command: The reason to report for changes that compaction did not make.
-            base_version: The version of the past window from which this one was built.
-            changed_seq: The first message after a change that the extents do not show.
+            outcome: What compaction has removed.
+            command: The reason to report for any other change, such as "pin".
+            base_version: The version of the earlier snapshot from which the window was built.
+            changed_seq: The first seq after a change that comparing the old and new message
+                ranges would miss, such as an updated message.
             hidden: The messages that the command has removed because they are hidden.
             is_trimmed: Whether the command itself has left out messages for lack of room.
             margin: By how many tokens the budget may grow before evicted messages return.
@@ -451,8 +466,8 @@ class ShardState:
     def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
         """Return when a context expires unless it is written to, or None if it never does.
 
-        Set `is_applying` when applying a purge from the log. That check is less cautious than the
-        leader's, because it must agree with replicas that run 0.2.
+        Set `is_applying` when applying a purge from the log. A context created by release 0.2 is
+        then judged by that release's rules, so that old and new replicas agree.
         """
         own, is_old = meta.overridden or meta.config, meta.config.sources is None
         if is_old and is_applying:

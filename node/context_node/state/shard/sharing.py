@@ -1,4 +1,5 @@
-"""Tracks which contexts quote each other through recall.
+"""Tracks which chats quote each other. A window may quote relevant messages from the same user's
+other chats, and an erasure must find those quotes.
 
 Invariants: a context is permanently marked (`Sharing.shared_in`) before its text is read for
 another context. A quote exists only in the other context's current window, never in a past window,
@@ -16,8 +17,9 @@ from context_windows.messages.parts import RESULT
 from context_windows.window.items import Info
 
 OPT_OUT_KEY: Final = "memory"
-"""A context whose metadata has `false` here neither shares nor gets quotes. The text "false" counts
-too, because the metadata of OpenAI's API has only strings."""
+"""The metadata field by which a chat opts out of memory across a user's chats. If it is `false`,
+the chat neither quotes the others nor is quoted by them. The string "false" counts too, because
+OpenAI's metadata has only strings."""
 
 TITLE_CHARS_MAX: Final = 200
 
@@ -29,10 +31,12 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
     belong to one tenant, and have the same `value` in the metadata field `key`."""
 
     tenant: str
-    """The longest tenant prefix of any API key that matches the contexts' ids."""
+    """The prefix of context ids that identifies the tenant. If the prefixes of several API keys
+    match, this is the longest."""
     key: str
     value: str
-    """The value of the metadata field, as text."""
+    """The value, such as a user id, that all contexts in the group have in their metadata field
+    `key`, as text."""
 
     def has(self, metadata: bytes) -> bool:
         """Return whether a context with this metadata belongs to the scope. The tenant is not
@@ -55,16 +59,16 @@ def is_profile(context_id: str) -> bool:
 
 
 def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
-    """Return the recall scope whose user profile this context stores, or None if it is not a
-    profile."""
+    """If this context stores the facts remembered about a user, return the group of chats that
+    belong to that user. Otherwise return None."""
     tenant = context_id[: -len(_PROFILE) - _DIGEST_CHARS]
     scopes = named_scopes(tenant, metadata) if is_profile(context_id) else []
     return next((scope for scope in scopes if scope.profile_id == context_id), None)
 
 
 def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
-    """Return every recall scope that a context with this metadata could belong to, regardless of
-    its policy."""
+    """Return every group of chats with which a context could share memory: one for each string or
+    number in its metadata, such as all chats with `"user": "ann"`."""
     fields = _fields(metadata).items()
     values = {key: scalar_text(value) for key, value in fields if type(value) in (str, int, float)}
     return [RecallScope(tenant, key, value) for key, value in values.items() if value]
@@ -74,36 +78,42 @@ class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Records whether a context quotes other contexts through recall, or is quoted by them."""
 
     shared_in: tuple[RecallScope, ...] = ()
-    """The recall scopes whose contexts may have quoted this context."""
+    """The groups of chats, usually one user's, whose windows may quote this context. An erasure
+    here must remove those quotes."""
     received_in: RecallScope | None = None
-    """The recall scope whose contexts may be quoted in this context's window."""
+    """The group of chats, usually one user's, from which this context's window may have quotes, or
+    None."""
     received_seq: int = 0
-    """The first user message for which other contexts were quoted, or 0 if none."""
+    """The seq of the first user message for which the window got quotes from the user's other
+    chats, or 0 if it never did."""
     has_no_profile: bool = False
     """Whether the user's profile was empty when this context first asked for it."""
     withheld_seq: int = 0
-    """Other contexts cannot recall the messages up to this seq, which may contain a fact that was
-    forgotten or replaced. It advances until the user's next message."""
+    """Messages up to this seq are never quoted in the user's other chats, because they may mention
+    a remembered fact that was deleted or corrected. The answer in progress at that time is included
+    as it arrives."""
 
 
 NOT_SHARING: Final = Sharing()
 
 
 def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info) -> bool:
-    """Return whether a new message must also be withheld from other contexts: it follows a withheld
-    message and is not a new user message. This includes regenerated and late answers."""
+    """When a user asks to forget a fact, the messages up to `withheld_seq` are kept out of their
+    other chats. Return whether the new message `seq` must be kept out too, because it is an answer
+    or a tool result that follows one of them."""
     is_question = info.role == "user" and bool(info.parts) and info.parts[0].kind != RESULT
     return not is_question and tree.parent(info.precedes or seq) <= withheld_seq < seq
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
-    """A pending removal of one context's quotes from the other contexts in `scopes`."""
+    """A pending task to remove the quotes of one context from the groups of chats in `scopes`,
+    because some of its text was erased or may no longer be shared."""
 
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """The erased seqs, where 0 means the whole context. Messages derived from them must be erased
-    too."""
+    """The seqs that were erased in the quoted context, where 0 means all. Remembered facts and tool
+    results that copy these messages must be erased too."""
 
 
 class _Titled(msgspec.Struct):

@@ -1,7 +1,7 @@
-"""Fits a stored window to another budget or policy, for reads.
+"""Fits a stored window to another budget or policy for a read, without changing the context.
 
-The result is the window that the stored items would form if they joined one by one under the other
-plan. So its beginning stays the same from read to read, as that of the stored window does (W4).
+The messages are replayed one by one under the other settings. That keeps the start of the result
+the same from read to read, so the provider's prompt cache stays valid (W4).
 """
 
 from collections.abc import Container, Sequence
@@ -22,17 +22,18 @@ from context_windows.window.synthetic_items import ListItem, RecalledItem
 from context_windows.window.units import link
 from context_windows.window.window import Window
 
+# Each attempt scans the whole window: thousands of items with a tiny budget took 18 s.
 STUCK_MAX = 8
-"""The number of compactions that may fail to free enough room while a window is refitted. After
-that, it is compacted only once more, at the end. Each attempt scans the whole window: thousands of
-items with a tiny budget took 18 s."""
+"""When a window's messages are replayed under another budget, how often compaction may fail to free
+enough room. After that, the replay saves time by compacting only once more, at the end."""
 
 
 class Fitting:
-    """Refits a stored window to another budget or policy. The result is in `window`.
+    """Fits a stored window to another budget or policy, by replaying its messages into `window`.
+    Call `follow` to add messages that are appended later.
 
-    It can be updated incrementally as the stored window grows. `batched` has the messages that were
-    not last in their append, after which no compaction runs.
+    Messages that were appended together are compacted together: `batched` has the seqs of all but
+    the last message of each such append.
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
@@ -40,14 +41,16 @@ class Fitting:
         self.items: list[Item] = []
         """The items of the stored window that have been processed so far."""
         self.epoch = object()
-        """A token that is replaced whenever `window` changes other than by growing at its end."""
+        """A marker object that is replaced whenever earlier items of `window` change. While it
+        stays the same, callers know that the window has only grown at its end."""
         self._plan = plan
         self._batched = batched
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
         self._rewrites = stored.rewrites
         self._newest_seq = self._newest_ms = 0
         self.skipped: list[Range] = []
-        """The messages that the strategy's edits have removed."""
+        """The seq ranges of the messages that the policy dropped on purpose, rather than for lack
+        of room."""
         # A second result for a tool call needs that call to be present, so compact only at the end.
         self._stuck = STUCK_MAX if link(stored.items).repeats else 0
         self._join(stored.items)

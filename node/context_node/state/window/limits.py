@@ -19,8 +19,9 @@ SMALL_SHARE = 0.2
 """The share by which the room for messages may change without the window being rebuilt."""
 
 ROOM_SHARE_MIN = 0.25
-"""The smallest share of the budget against which a budget change is measured. It matters when
-pinned messages leave almost no room."""
+"""Whether a change of budget is large enough to rebuild a window is judged relative to the room for
+messages. That room counts as at least this share of the budget, even if pinned messages leave
+less."""
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -34,17 +35,20 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """By how many tokens `budget` may change without the window being rebuilt."""
 
     def outgrows(self, earlier: "Limits") -> bool:
-        """Whether these limits may keep something that the earlier ones have removed."""
+        """Return whether messages that were evicted under the `earlier` settings might fit now,
+        because the budget is clearly larger or the model or policy has changed."""
         return self.checksum != earlier.checksum or self.budget > earlier.budget + earlier.margin
 
     def match(self, earlier: "Limits") -> bool:
-        """Whether a window that was made for the earlier limits serves these too."""
+        """Return whether a window built under the `earlier` settings can be reused: the model and
+        policy are the same, and the budget is nearly the same."""
         return not self.outgrows(earlier) and self.budget >= earlier.budget - earlier.margin
 
 
 def limits_of(plan: Plan, window: Window, model: str, tokenizer: str, corrected: int = 0) -> Limits:
-    """Return the limits under which a plan compacts a window. `corrected` is the number of tokens
-    that usage reports have taken off the plan's budget."""
+    """Summarize the settings under which a window is compacted, so that a later change can be
+    detected. `corrected` is the tokens that were taken off the plan's budget because the provider
+    counts more than we do."""
     named = f"{model} {tokenizer} {plan.trigger_ratio} {plan.target_ratio} {plan.strategy.checksum}"
     room = max(plan.room(window), plan.budget * ROOM_SHARE_MIN)
     # The correction is left out because it falls with each compaction, which a refill would then

@@ -35,7 +35,8 @@ PROFILE_OPENING = (
 CLOSING = "</recalled>"
 
 _MARKUP = re.compile(r"<(?=[^\s\d=]|\s*/|\s*recalled)", re.IGNORECASE)
-"""The beginning of a tag, or of a chat template's special token. `a < b` and `<3` are neither."""
+"""Matches a `<` that begins a tag or a chat template's special token, and so must be escaped when a
+message is quoted to a model. It does not match in `a < b` or `<3`."""
 
 _TEMPLATE_TOKEN = re.compile(r"\[(?=/?(?:INST|SYSTEM_PROMPT|TOOL_[A-Z]+|AVAILABLE_TOOLS)\])")
 """Matches the opening bracket of Mistral's special tokens, such as `[INST]`."""
@@ -47,7 +48,8 @@ _METADATA = b'"metadata":{"recalled":{"question_seq":'
 
 
 class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message that may be recalled, formatted as a quote and with its tokens counted."""
+    """An older message that a search has found for a user's question, formatted as a quote for the
+    window and with its tokens counted."""
 
     seq: int
     score: float
@@ -96,9 +98,12 @@ def _escaped(text: str) -> str:
 def block_item(
     question_seq: int, quotes: Sequence[Quote], frame_tokens: int, version: int
 ) -> RecalledItem:
-    """Build the window item that shows recalled quotes, grouped by day, before message
-    `question_seq` (0 for a user's profile). `frame_tokens` counts the fixed text around them, and
-    `version` is the append's."""
+    """Build the message that shows a model quotes of older messages, grouped by day.
+
+    It goes before the user message `question_seq`, which is 0 if the quotes are remembered facts
+    about the user. `frame_tokens` is the size of the fixed text around the quotes, and `version` is
+    the context's new version.
+    """
     ordered = sorted([each for each in quotes if not each.source], key=lambda each: each.seq)
     others = sorted([each for each in quotes if each.source], key=lambda each: each.place)
     lines, tokens = [OPENING if question_seq else PROFILE_OPENING], frame_tokens
@@ -126,16 +131,17 @@ def block_item(
 
 
 def is_copy_of_block(fields: bytes) -> bool:
-    """Return whether a message is a block of recalled quotes that a client has read and sent
-    back."""
+    """Return whether a message from a client is really our own `<recalled>` message, with quotes of
+    older messages, which the client read in a window and sent back."""
     return _METADATA in fields
 
 
 def with_shared_blocks(
     items: Sequence[Item], before: Iterable[Item], visible: Sequence[Range]
 ) -> list[Item]:
-    """Copy the quotes of other contexts from the window `before` into a reconstructed past window,
-    where they still apply. `visible` has the visible seqs of the new window's branch."""
+    """When a window is replaced, carry its quotes from the user's other chats over from the old
+    items (`before`) to the new `items`. Quotes are kept only if their question is still in the
+    window, and all that they quote from this chat is in the seq ranges `visible`."""
     new, asked = list(items), {item.seq for item in items if type(item) is MessageItem}
     asked -= {item.seq for item in items if type(item) is RecalledItem}
     for block in [item for item in before if type(item) is RecalledItem and item.sources]:
@@ -145,8 +151,9 @@ def with_shared_blocks(
 
 
 def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
-    """Remove each block of recalled quotes whose user message has left the window, or that quotes a
-    message that is back in it. The user's profile is removed if only system messages remain."""
+    """Remove the quotes of older messages that a window no longer needs: their question has been
+    evicted, or a quoted message is itself back in the window. The remembered facts about the user
+    are removed if only system messages remain."""
     live = {item.seq for item in items if type(item) is MessageItem}
     valid: set[Item] = {
         item
@@ -163,8 +170,8 @@ def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
 
 
 def quoted_seqs(item: RecalledItem) -> list[int]:
-    """Return the seqs of the context's own messages in a block of recalled quotes, in ascending
-    order."""
+    """Return the ascending seqs of the older messages that a window item quotes, leaving out quotes
+    from other chats."""
     return [seq for first, last in item.quoted for seq in range(first, last + 1)]
 
 

@@ -21,15 +21,16 @@ GAIN_MIN = 0.1
 """The minimum share of a window's room that a summary must free to be worth a model call."""
 
 STARTS_MAX = 4
-"""The maximum number of starting turns to try for a summary, in each run of replaceable turns."""
+"""When choosing messages to summarize, how many of the oldest turns are tried as the starting
+point, in each stretch of turns that may be summarized."""
 
 TRIES_MAX = 8
-"""The maximum number of ranges to try for a summary from one starting turn."""
+"""When choosing messages to summarize, how many end points are tried for each starting point."""
 
 
 class Choice(NamedTuple):
-    """The messages from `first` to `last` (inclusive), which cost `tokens` in the window, and the
-    maximum size of their replacement."""
+    """The messages chosen for a summary: the seqs `first` to `last` (inclusive), their size in
+    `tokens`, and the maximum size of the summary."""
 
     first: int
     last: int
@@ -74,8 +75,9 @@ def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
 
 
 def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
-    """Find the oldest gap of `evicted` messages in a window. Return the seq at which its summary
-    should begin, which includes any summary directly before the gap, and the gap's ranges."""
+    """Find the oldest stretch of messages that were evicted before they could be summarized. Return
+    the seq at which their summary should begin, and their seq ranges. If an existing summary
+    directly precedes them, the new one begins there and absorbs it."""
     missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
     if not missing:
         return 0, []
@@ -97,16 +99,18 @@ def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> lis
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Yield the sequences of turns from which a summary may start. Later starts are tried too,
-    because the first turn may be tied to a tool call that waits for its result."""
+    """Yield candidate lists of consecutive turns to summarize, oldest first. Some candidates skip
+    the first few turns, which may be tied to an unanswered tool call and so cannot be
+    summarized."""
     for stretch in _stretches(analysis):
         for start in range(min(len(stretch), STARTS_MAX)):
             yield stretch[start:]
 
 
 def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Yield the runs of replaceable turns between the messages that must stay. System and pinned
-    messages do not end a run, because a summary leaves them in place."""
+    """Split a window into stretches of consecutive turns that may be summarized. A message that
+    must stay, such as the current question, ends a stretch. System and pinned messages are simply
+    skipped."""
     turns: list[list[Unit]] = []
     turn = -1
     for unit in analysis.units:
@@ -128,8 +132,9 @@ def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
 def _prefix(
     turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
 ) -> Choice | None:
-    """Return the shortest replaceable range of leading turns with at least `wanted` tokens, or else
-    the longest one found."""
+    """Choose how many of the first `turns` to summarize: the fewest that have `wanted` tokens, or
+    else as many as possible. Return None if no valid range is found. `result` is the summary's
+    maximum size in tokens."""
     count = tokens = 0
     while count < len(turns) and tokens < wanted:
         tokens += sum(unit.tokens for unit in turns[count])

@@ -15,11 +15,12 @@ from context_windows.window.ranges import Range
 from context_windows.window.units import Links, Unit
 
 _ROUNDS_MAX = 64
-"""Maximum number of passes in which a range grows or shrinks until it is valid."""
+"""The maximum number of passes that adjust a range of messages to summarize, so that it separates
+no tool call from its result."""
 
 _EDGES_MAX = 12
-"""Limits the message boundaries that are tried when looking for a valid part of an invalid
-range."""
+"""If a client asks to summarize an invalid range of messages, the error suggests a valid part of
+it. The search for that part considers about this many cut points."""
 
 
 class _Span(msgspec.Struct, eq=False):
@@ -62,7 +63,8 @@ class Spans(msgspec.Struct, eq=False):
         return cls(spans, last_seq)
 
     def positions_inside(self, first: int, last: int) -> set[int]:
-        """The positions of the items that a replacement of the range removes."""
+        """Return the positions of the window items that a summary of the seqs [first, last] would
+        replace."""
         return {
             position
             for span in self.spans
@@ -97,8 +99,9 @@ class Spans(msgspec.Struct, eq=False):
             )
 
     def check_through(self, through: int) -> None:
-        """Raise `Unprocessable`, with the nearest valid seq, if a cut after `through` is out of
-        range or splits messages that belong together."""
+        """Check that a summary may replace all messages up to seq `through`. Raises
+        `Unprocessable`, with the nearest valid seq, if `through` is out of range or separates
+        messages that belong together, such as a tool call and its result."""
         if not 0 <= through <= self.last_seq:
             raise Unprocessable(
                 f"through_seq must be from 0 to {self.last_seq}, not {through}.",
@@ -127,8 +130,8 @@ class Spans(msgspec.Struct, eq=False):
         return None
 
     def _nearest(self, first: int, last: int) -> list[int] | None:
-        """Return the replaceable range closest to [first, last], or None. Moving its ends is tried
-        first, and then its parts."""
+        """Return the seq range closest to [first, last] that a summary may replace, to suggest in
+        an error. Return None if none is found."""
         found = [
             self._adjusted(first, last, grow_left=grow_left, grow_right=grow_right)
             for grow_left in (True, False)
@@ -148,7 +151,8 @@ class Spans(msgspec.Struct, eq=False):
         return [low, high]
 
     def is_valid(self, first: int, last: int) -> bool:
-        """Whether a rewrite may replace this range."""
+        """Return whether a summary may replace the messages [first, last]: they exist, none is
+        unfinished, and no tool exchange or earlier summary would be split."""
         return 1 <= first <= last <= self.last_seq and self._problem(first, last) is None
 
     def _pieces(self, first: int, last: int) -> list[Range]:

@@ -13,9 +13,10 @@ from context_windows.window.items import Info
 encode_info = record_encoder(Info)
 info_decoder = msgspec.msgpack.Decoder(Info)
 
+# A branch switch reads the same messages twice: when the leader prepares it, and when it is
+# applied.
 recent_info = lru_cache(maxsize=512)(info_decoder.decode)
-"""Decodes a message's `Info` with a cache. A branch switch reads the same messages twice: when the
-leader prepares it, and when it is applied."""
+"""Decodes a stored message's `Info` (its role, parts and token counts), and caches the result."""
 
 
 def drop_last(extents: list[Extent], count: int) -> None:

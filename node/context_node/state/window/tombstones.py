@@ -1,7 +1,7 @@
-"""Keeps a window valid when a message is erased, hidden or revised.
+"""Keeps a window valid for providers when a message in it is erased, hidden or updated.
 
-Only `mark_erased_results` changes its input. Invariants of the results: no item is a tombstone,
-every result follows its call, and only calls at the end wait (W2).
+Invariants: the resulting window has no erased message, every tool result follows its call, and only
+tool calls at the end may lack a result (W2). Only `mark_erased_results` changes its input.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -47,10 +47,12 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """Give all unanswered tool calls a placeholder result if a later erased message may have
-    answered one. Its tombstone no longer says which. `window` was built from `messages`."""
+    """Give a window's unanswered tool calls a placeholder result if their real result may have been
+    erased, so that an app does not run them again. `messages` are the messages from which the
+    window was built."""
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
+    # An erased message no longer says which call it answered, so all calls get a result.
     if calls and any(
         item.seq > newest and not item.parts and item.role not in {"assistant", *SYSTEM_ROLES}
         for item in messages
@@ -86,7 +88,8 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """Remove the identifiers and notes that a window keeps from the messages in `gone`."""
+    """Remove the notes and identifiers, such as order ids, that a window has kept from evicted
+    messages in the seq range `gone`."""
     new = []
     for item in items:
         entries = item.entries if type(item) is ListItem else ()
@@ -105,9 +108,11 @@ def position_after(items: Sequence[Item], seq: int) -> int:
 
 
 def _is_before(returned: Item, item: Item) -> bool:
-    """Return whether an item that comes back into the window belongs before `item`. A system
-    message wins a tie, because a summary of the whole window starts at the system prompt's seq."""
+    """Return whether an evicted item that is put back into the window (`returned`) belongs before
+    `item`."""
     is_opening = type(item) is ListItem or item.is_profile()
+    # A system message wins a tie, because a summary of the whole window starts at the system
+    # prompt's seq.
     is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
     is_pinned = type(item) is MessageItem and item.pinned
     is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not is_pinned

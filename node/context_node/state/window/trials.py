@@ -1,4 +1,5 @@
-"""Tries a policy on a whole conversation: how often the window changes, and what a cache keeps."""
+"""Simulates a policy on a whole conversation, to measure how often the window is compacted and how
+much input the provider's prompt cache could serve."""
 
 from collections.abc import Callable, Sequence
 
