@@ -20,48 +20,53 @@ from context_node.base.config.settings import KIB, MIB, AdmissionLimits
 
 SLICE_S = 0.001
 """Length of a time slice. After it, no more requests start in the same event loop iteration."""
+# Below the log writer's `QUIET_TURNS`, so that writes before and after the break share one fsync.
 REST_TURNS = 2
-"""Number of event loop iterations, after a full time slice, in which only clients with little load
-may run. This lets requests in progress advance. It is below the log writer's `QUIET_TURNS`, so the
-current batch of writes stays open."""
+"""Number of event loop iterations for which busy clients are held back after a time slice has been
+used up. The break lets the requests that have already started make progress."""
 LONG_REST_TURNS = 10
-"""Number of event loop iterations for which busy clients are held back while a client with little
-load has a request in progress. It is long enough for the current batch of writes to be
-committed."""
+"""Number of event loop iterations for which busy clients are held back while a client that sends
+little has a request in progress. It is long enough for that client's write to reach the Raft
+log."""
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
 """When an event loop iteration takes longer than `LONG_TURN_S`, up to `OVERTAKERS_MAX` small
-requests may skip the queue. Queueing costs two more iterations, which are long too under large
-writes."""
+requests may skip the queue. Going through the queue would delay them by two more slow
+iterations."""
 BUSY_TURN_S = 0.004
-"""An event loop iteration that takes longer than this was spent mostly on work other than
-requests."""
+"""Duration of an event loop iteration above which the node counts as busy with work other than
+clients' requests, such as replication."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
-"""How long a request may be queued, in multiples of `queue_wait_s`: during a burst, under lasting
-overload, and at the very most."""
+"""How long a request may wait in the queue before it is refused, in multiples of the setting
+`queue_wait_s`: 4 during a short burst, 0.2 under lasting overload, and 10 even if the queue is
+short."""
 SHORT_QUEUE = 8
 """A client's queue of up to this many requests never counts as overload, however slow the node
 is."""
 JOBS_MAX = 8
-"""A client starts no more requests of one kind while this many are paused or running in threads."""
+"""Maximum number of a client's long-running requests of one kind, such as reads. While this many
+wait for their next time slice or run in threads, the client's new requests of that kind must
+wait."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
 """When a client's requests are refused faster than these rates, it is told to wait longer before it
 retries, because refusing takes time too."""
 REJECTED_SHARE = 0.1
-"""Share of a client's request rate that may be refused before its retry delay grows. It applies if
-it is more than `REJECTIONS_PER_S`."""
+"""A client's `Retry-After` delay grows when its requests are refused too often. For a very busy
+client, "too often" means this share of its accepted requests per second, if that is more than
+`REJECTIONS_PER_S`."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """Estimated memory of a request in progress, excluding its body."""
 BUFFERED_BYTES_MAX = 256 * KIB
-"""About how much of a body is read from its socket before its request starts."""
+"""Estimated maximum number of body bytes that the HTTP server buffers for a request that is still
+queued."""
 IDLE_FLOWS_MAX = 1024
 PEAK_FACTOR, PEAK_BYTES_MAX, SETTLE_S = 16, 144 * MIB, 1.5
 """Storing a large request may take `PEAK_FACTOR` times its size in memory, up to `PEAK_BYTES_MAX`.
 While less than that is free, large requests start `SETTLE_S` apart."""
 FREE_BYTES_MIN = 40 * MIB
-"""Free memory below which a large request waits unless its estimated peak fits. A request may copy
-the largest window twice."""
+"""Free memory at which a request with a large body may start. With less, the request waits unless
+its estimated peak memory fits. The value is enough for two copies of the largest window."""
 
 
 class Lane(IntEnum):
@@ -73,7 +78,7 @@ class Lane(IntEnum):
     UPLOADS = 2
     """Requests with large bodies."""
     STREAMS = 3
-    """Accounts for the memory of open streams."""
+    """Open event streams, whose buffers count towards their client's share of memory."""
 
 
 FlowId = tuple[str, Lane]
@@ -91,7 +96,8 @@ class Flow:
     """Requests that have started and are waiting for their next time slice."""
     prefers_new: bool = False
     spent_s: float = 0.0
-    """The event loop time charged to these requests: the virtual time of fair queueing."""
+    """Event loop time that this client's requests of one kind have used. The client with the lowest
+    value runs next (the virtual time of fair queueing)."""
     tickets: int = 0
     """Number of requests that are waiting or in progress."""
     thread_jobs: int = 0
@@ -102,11 +108,12 @@ class Flow:
     """Number of streams that are waiting for memory to read their next messages or to send a
     file."""
     late_since_s: float = 0.0
-    """When the queue began to be too long."""
+    """When this client's requests began to wait too long in the queue, in monotonic seconds."""
     starts: int = 0
-    """Number of requests that have started since `late_since_s`."""
+    """Number of this client's requests that have started since its queue became too long. It gives
+    the rate at which the client is served during overload."""
     late_at_s: float = -math.inf
-    """When the queue was last seen to be too long."""
+    """The last time at which one of this client's requests had waited too long in the queue."""
     is_overloaded: bool = False
     """Whether the queue has been too long for more than a short burst. A queue that is empty for a
     moment does not reset this."""
@@ -116,7 +123,8 @@ class Flow:
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """One request, from `FairQueue.arrive` to `FairQueue.leave`."""
+    """Tracks a request's place in the queue and the memory charged to it, from its arrival to its
+    end."""
 
     flow: Flow
     body_bytes: int
@@ -125,7 +133,8 @@ class Ticket:
     """Whether the request has not started yet, and so may still be refused."""
     held_bytes: int = 0
     is_reservation: bool = False
-    """Whether `body_bytes` stands for stored data that a request is about to read."""
+    """Whether this ticket only reserves memory for a large read of stored data. `body_bytes` is
+    then the size of the reservation, not of a request body."""
 
 
 class FairQueue:
@@ -162,8 +171,9 @@ class FairQueue:
         self._backlogged: dict[Flow, None] = {}
         self._buffered_bytes = 0
         self._floor_s = 0.0
-        """The node's virtual time. A client's `spent_s` is raised to at least this value, so that
-        it cannot save up credit while idle."""
+        """Lower bound for the event loop time that each client is considered to have used
+        (`spent_s`). Without it, a client that was idle for long would then take precedence over all
+        others for long."""
         self._is_contended = False
         """Whether queued requests are ready to run, so that new arrivals must queue too."""
         self._running: Ticket | None = None
@@ -192,7 +202,9 @@ class FairQueue:
         return self._flows.get(id) or self._add_flow(id)
 
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
-        """Register a request. With `is_new=False`, it reserves no memory and is never refused."""
+        """Register an arriving request, and return the ticket with which it asks to run. Pass
+        `is_new=False` for work that has already begun, which reserves no memory and is never
+        refused."""
         flow = self.flow(id)
         flow.tickets += 1
         return Ticket(flow, body_bytes, now_s, is_new)
@@ -282,13 +294,15 @@ class FairQueue:
         self.held_bytes += size
 
     def may_grow(self, ticket: Ticket, size: int) -> bool:
-        """Whether a running request may take `size` more bytes of memory. One request for each
-        client and kind always may, so that no client starves."""
+        """Whether a running request may take `size` more bytes of memory. So that no client
+        starves, this is always true if the client's requests of this kind hold no extra memory
+        yet."""
         flow, free = ticket.flow, self._limits.in_flight_bytes_max - self.held_bytes
         return flow.held_bytes <= flow.tickets * REQUEST_BYTES or flow.held_bytes + 2 * size <= free
 
     def is_too_much(self, ticket: Ticket) -> bool:
-        """Whether a request has turned out so large that it should not have started yet."""
+        """Whether a running request must be refused after all, because its body has turned out to
+        be large and, together with other requests, exceeds the node's memory limit."""
         bytes_max, own = self._limits.in_flight_bytes_max, ticket.held_bytes
         return self.held_bytes > bytes_max and min(own, self.held_bytes - own) > bytes_max // 8
 
@@ -357,11 +371,10 @@ class FairQueue:
         return flow
 
     def _is_light(self, flow: Flow) -> bool:
-        """Whether a client has used no more than its fair share of time.
-
-        The last request of an event loop iteration is charged for the rest of it, which on a busy
-        node is mostly unrelated work. So there, a client with a single new request qualifies too.
-        """
+        """Whether a client has used no more than its fair share of the event loop's time. On a busy
+        node, a client with just one waiting request also qualifies."""
+        # The last request of an iteration is charged for the rest of that iteration. On a busy node
+        # that is mostly unrelated work, so `spent_s` overstates what the client has used.
         is_lone = self._turn_s > BUSY_TURN_S and flow.tickets == 1 and bool(flow.new)
         return is_lone or flow.spent_s <= self._floor_s
 
@@ -372,9 +385,10 @@ class FairQueue:
     def _fits(self, ticket: Ticket) -> bool:
         """Whether there is enough memory to start a request.
 
-        A client may hold as much as stays free, so others always find room (Choudhury and Hahne:
-        Dynamic Queue Length Thresholds, 1998). Its large requests share an eighth of the budget, or
-        run one by one. Any body fits on an idle node.
+        A client may hold only as much memory as it leaves free, so other clients always find room
+        (Choudhury and Hahne: Dynamic Queue Length Thresholds, 1998). A client's large requests run
+        one at a time, unless together they take at most an eighth of the memory limit. On an idle
+        node, that limit admits a body of any size.
         """
         bytes_max = self._limits.in_flight_bytes_max
         whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8

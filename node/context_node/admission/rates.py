@@ -1,9 +1,11 @@
-"""The rate limits of API keys for the whole cluster, and the counts of their requests. Pure.
+"""Enforces the rate limits of API keys across the cluster, and counts their requests. It does no
+I/O.
 
-Each node has a token bucket with the key's full rate, and also takes from it what the other nodes
-report. So no request waits for another node, and it does not matter which nodes a client uses. A
-bucket is stored as the time at which it is full again (the generic cell rate algorithm, ITU-T
-I.371). It can go into debt, so requests that nodes admit before a report arrives are paid later.
+Each node has a token bucket with the key's full rate, and also deducts the requests that the other
+nodes report. So no request waits for another node, and it does not matter which nodes a client
+uses. If the nodes admit too many requests before the reports arrive, the buckets go negative and
+later requests are refused for longer. A bucket is stored as the time at which it is full again (the
+generic cell rate algorithm, ITU-T I.371).
 """
 
 import math
@@ -31,7 +33,8 @@ class KeyReport(msgspec.Struct, array_like=True):
     """An API key's usage on one node since that node last reported it to the others."""
 
     spent_s: float = 0.0
-    """Seconds of the key's allowance that were used: the admitted requests divided by its rate."""
+    """How much of its rate limit the API key has used, in seconds. For example, 5 requests at a
+    limit of 10 per second are 0.5."""
     rate_limited: int = 0
     storage_limited: int = 0
 
@@ -43,14 +46,15 @@ class KeyRates:
         self.counts: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
         """Each API key's request counts on this node since it started."""
         self.reported: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
-        """Each API key's refused requests that other nodes have reported since this node
-        started."""
+        """For each API key, how many of its requests other nodes have refused, according to their
+        reports since this node started."""
         self._full_at_s: dict[str, float] = {}
         self._unsent: dict[str, KeyReport] = {}
         self._listener: Callable[[], None] = lambda: None
 
     def take(self, key_id: str, rate: float | None, now_s: float) -> None:
-        """Count a request of a key that may send `rate` in a second. Raises `RateLimited`."""
+        """Count a request against an API key's limit of `rate` requests per second (None for no
+        limit). Raises `RateLimited` if the key is over its limit."""
         self.counts[key_id].requests += 1
         if rate is None:
             return
@@ -74,7 +78,8 @@ class KeyRates:
         self._report(key_id).storage_limited += 1
 
     def on_unsent(self, listener: Callable[[], None]) -> None:
-        """Call `listener` when there is new usage to report after the last `take_reports`."""
+        """Set a callback for when API keys have new usage that the other nodes must be told about.
+        It is called at most once between two calls of `take_reports`."""
         self._listener = listener
 
     def take_reports(self) -> dict[str, KeyReport]:

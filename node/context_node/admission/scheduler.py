@@ -30,8 +30,9 @@ P = ParamSpec("P")
 Result = TypeVar("Result")
 
 Caller = tuple[FlowId, bool, int | None]
-"""Describes the client on whose behalf one node calls another: its queue's id, whether the call may
-be refused, and the bytes left under its storage limit."""
+"""What a node sends along when it forwards a request, so that the other node can apply the client's
+limits: (the client and kind of request, whether the call may be refused for overload, bytes left
+under the client's storage limit)."""
 
 
 class Admission:
@@ -40,7 +41,8 @@ class Admission:
     def __init__(
         self, limits: AdmissionLimits | None = None, clock: Callable[[], float] = time.perf_counter
     ) -> None:
-        """`clock` returns monotonic seconds. The event loop's own clock is too coarse."""
+        """Create a node's admission control. `clock` returns monotonic seconds, and must be finer
+        than the event loop's clock, because a time slice is only a millisecond long."""
         self.queue = FairQueue(limits or AdmissionLimits())
         self.rates = KeyRates()
         self.refused = 0
@@ -50,12 +52,14 @@ class Admission:
         """A future for each queued request: True when it may try to run, False when it is
         refused."""
         self._siblings: dict[Ticket, asyncio.Event] = {}
-        """Only one task of a request waits in the queue. Its other tasks wait for this event."""
+        """When a request has several concurrent tasks, only the first waits in the queue for a time
+        slice. The other tasks wait for the request's event in this map."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
         self._context = Context()
-        """Empty context variables for callbacks, which would otherwise keep a request alive."""
+        """An empty `contextvars` context in which the scheduler's callbacks run. If they inherited
+        a request's variables, they would keep that request in memory."""
 
     async def admit(
         self, flow: FlowId, body_bytes: int = 0, is_new: bool = True, is_reservation: bool = False
@@ -79,19 +83,18 @@ class Admission:
         return Admitted(self, flow, ticket)
 
     async def admit_call(self, caller: Caller) -> "Admitted":
-        """Wait until a request forwarded by another node may start. That node accounts for the
-        body.
-
-        Forwarded requests have separate queues. Otherwise two nodes could fill a client's share of
-        memory with requests that wait for each other.
-        """
+        """Wait until a request that another node has forwarded may start. The memory of its body is
+        charged on the forwarding node, not here."""
         (client, lane), is_new, room = caller
+        # Forwarded requests have separate queues. Otherwise two nodes could fill a client's share
+        # of memory with requests that wait for each other.
         admitted = await self.admit((f"forwarded {client}", lane), is_new=is_new)
         admitted.may_be_refused, admitted.room_bytes = False, room
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
-        """Wait for a started request's next time slice, which all its tasks share."""
+        """Wait until a request that has already started gets its next time slice on the event loop.
+        Concurrent tasks of the same request share that slice."""
         while not self.queue.try_run(ticket, self.clock()):
             if ticket not in self._waiters:
                 return await self._wait(ticket)
@@ -189,14 +192,15 @@ class Admitted:
     room_bytes: int | None = None
     """Bytes that the request may add under its API key's storage limit; None without a limit."""
     reservation: Ticket | None = None
-    """The ticket that holds the memory reserved by `reserve_memory`."""
+    """Tracks the extra memory that this request has reserved for a large read; None if it has
+    reserved none."""
     reserving: asyncio.Lock | None = None
     _token: "Token[Admitted | None]" = field(init=False, repr=False)
 
     @property
     def body_bytes(self) -> int:
-        """The size of the request's body: as announced at first, and decompressed after
-        `hold_body`."""
+        """Size of the request's body. It is the size that the client announced, until `hold_body`
+        sets the real, decompressed size."""
         return self.ticket.held_bytes - REQUEST_BYTES
 
     def __enter__(self) -> "Admitted":
@@ -317,9 +321,12 @@ def grow_body(size: int) -> None:
 
 
 def next_caller() -> Caller | None:
-    """Describe the current request's client for a call to another node; None outside a request.
-    Only a request's first call may be refused, because something may have been written or sent
-    after it."""
+    """Return the client's identity and limits, to send along when the current request calls another
+    node; None outside a request.
+
+    Only a request's first call is marked as one that an overloaded node may refuse. A refusal tells
+    the client that nothing was written, which may be untrue after an earlier call.
+    """
     if (request := _current()) is None:
         return None
     may_be_refused, request.may_be_refused = request.may_be_refused, False

@@ -27,11 +27,12 @@ WRITE_BYTES = 1024
 """Estimated storage that a write takes in addition to its body."""
 RECOUNTS_MAX = 20
 RECOUNT_PAUSE_S = 0.1
-"""Number of times, and interval at which, a write is checked again if only the writes in progress
-keep it from fitting into the storage limit."""
+"""A write may exceed a storage limit only because other writes in progress have reserved space. It
+is then checked again at this interval, up to `RECOUNTS_MAX` times."""
 
 Reserve = Callable[[int], Awaitable[None]]
-"""A function that replaces a request's storage reservation, given the real size of its body."""
+"""A function to call with the real size of a request's body, once that is known. It corrects the
+space that the request has reserved under its API key's storage limit."""
 
 
 @dataclass(slots=True)
@@ -40,7 +41,7 @@ class _Usage:
 
     measured_bytes: int = 0
     measured_at_s: float = -math.inf
-    """When the measurement began."""
+    """When this node last began to measure the stored bytes, in monotonic seconds."""
     written_bytes: int = 0
     """Estimated size of the writes that have ended since the last measurement."""
     writing_bytes: int = 0
@@ -109,8 +110,9 @@ class StorageLimits:
                 usage.written_bytes += WRITE_BYTES + request.body_bytes
 
     def expire(self, prefix: str) -> None:
-        """Discard a prefix's measured size, because a write has stored more than the size of its
-        body."""
+        """Make the next write measure again how many bytes the contexts with this id prefix store.
+        Call this after a write that stored more than its request body, because the running estimate
+        counts only bodies."""
         if (usage := self._usages.get(prefix)) is not None:
             usage.measured_at_s = -math.inf
 

@@ -1,4 +1,5 @@
-"""Counts what streams hold as unsent responses of their client, and makes them wait for room.
+"""Limits the memory of open event streams. What a stream buffers is charged to its client, and the
+stream waits while memory is short.
 
     memory = StreamMemory(budget, "key-1")
     await memory.reserve(largest_read_bytes)    # before the stream reads messages
@@ -10,8 +11,8 @@
     memory.keep(size)                           # before it waits for new messages
     memory.close()
 
-A stream is never refused here. As for requests, a client may hold as much as stays free. Files and
-what idle streams keep get less, so that they leave room for the messages of the other streams.
+A stream is never refused here. A client may hold only as much memory as it leaves free. Sending
+files and keeping data while idle have lower limits, so that other streams can still send messages.
 """
 
 import asyncio
@@ -26,7 +27,8 @@ from context_node.admission.scheduler import POLL_S, Admission, Admitted
 from context_node.base.config.settings import KIB
 
 FILE_BYTES = 384 * KIB
-"""Memory that a stream needs to send a file: one chunk, and several encodings of a part of it."""
+"""Memory that a stream needs while it sends an attached file. It covers one stored chunk of the
+file, and the copies made while encoding it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -120,19 +122,21 @@ class StreamMemory:
             self.hold(self._held_bytes - FILE_BYTES)
 
     def close(self) -> None:
-        """Release everything. Call it once."""
+        """Release all memory that is charged to this stream. Call this only once."""
         self.hold(0)
         self._budget.admission.leave(self._ticket)
 
     async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:
-        """Wait until `fits` returns True, after the client's earlier streams in the named queue.
-        The first stream also polls, because a request that ends does not set `released`."""
+        """Wait until `fits` says that there is enough memory for this stream. A client's streams
+        that name the same `queue` are served in order of arrival."""
         budget = self._budget
         self.flow.waiting_streams += 1
         try:
             async with budget.queues.setdefault((self.flow, queue), asyncio.Lock()):
                 while not fits():
                     budget.released.clear()
+                    # Poll as well, because a request that ends frees memory without setting
+                    # `released`.
                     with suppress(TimeoutError):
                         async with asyncio.timeout(POLL_S):
                             await budget.released.wait()

@@ -59,8 +59,9 @@ class DataDirectory:
         disk: DiskAccess,
         state_cache_bytes: int,
     ) -> None:
-        """`disk` overrides the disk in the options `log` and `state`. `state_cache_bytes` of page
-        cache are divided among the state databases."""
+        """Describe the data directory at `path`, without touching the disk yet. All databases use
+        `disk` for file access, whatever their options `log` and `state` say. `state_cache_bytes` of
+        page cache are divided among the shards' databases."""
         self.path = path
         self.log_path = os.path.join(path, "log.db")
         self.disk = disk
@@ -82,7 +83,8 @@ class DataDirectory:
         return os.path.join(self._state_dir, f"{shard:05d}-{generation}.db")
 
     def create(self) -> None:
-        """Create missing folders and close them to other users."""
+        """Create the data directory if it is missing, and make it inaccessible to other users of
+        the machine."""
         self.disk.make_directory(self.path)
         self.disk.close_to_others(self.path)
         self.disk.make_directory(self._state_dir)
@@ -126,9 +128,9 @@ class DataDirectory:
         return store
 
     def check_is_empty(self) -> None:
-        """Raise `StorageFailed` if a state database holds data although the log is empty. The log
-        was lost then, and nothing may be removed or created (H1). Empty databases are left by an
-        interrupted bootstrap and are allowed."""
+        """Check that no shard's database holds data, before a node with an empty Raft log starts as
+        a new node. Otherwise the log has been lost, and this raises `StorageFailed` to protect the
+        data (H1)."""
         for name in self.disk.names_in(self._state_dir):
             if not name.endswith(".db"):
                 continue
@@ -136,6 +138,7 @@ class DataDirectory:
             store = StateStore(path, int(name.partition("-")[0]), self.state_options)
             index = store.applied().index
             store.close()
+            # An interrupted bootstrap leaves empty databases, which are harmless.
             if index > FIRST_INDEX:
                 what = (
                     f"log.db is missing or empty, and state/{name} holds data; restore the whole"
@@ -151,8 +154,8 @@ class DataDirectory:
                 self.disk.remove(os.path.join(self._state_dir, name))
 
     def clear(self) -> None:
-        """Remove all data. The log goes last, so that the next start repeats an interrupted
-        call."""
+        """Delete all of the node's data. The Raft log is deleted last, so that after a crash in
+        between, the next start finds the log and repeats the deletion."""
         disk, folder = self.disk, self.path
         for name in disk.names_in(self._state_dir):
             disk.remove(os.path.join(self._state_dir, name))
@@ -173,7 +176,8 @@ class DataDirectory:
         logger.error("%s", error, extra={"event": "corruption_found"})
 
     def member(self) -> MemberIdentity | None:
-        """This node's identity in its cluster, read without the log; None if there is none."""
+        """Read this node's cluster identity from its backup file, which works even if the Raft log
+        is corrupt. Returns None if the file is missing or damaged."""
         return read_identity(self.log_path, self.disk)
 
     def replace_log(self, member: MemberIdentity) -> None:

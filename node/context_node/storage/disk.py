@@ -1,18 +1,16 @@
-"""The disk of a node: its file system calls, the threads that wait for it, its space and its speed.
+"""A node's access to its disk.
 
-`DiskAccess` has the calls that the storage makes itself. SQLite makes its own.
+`DiskAccess` has the file system calls that do not go through SQLite.
 
-A `Worker` has one thread for jobs such as checkpoints and vacuums, and one for syncs. Jobs run one
-at a time, in order. Outcomes arrive on the event loop that submitted the job. A queue with one
-wake-up each way costs a third of `run_in_executor`. The thread for syncs is native: there are a
-thousand syncs a second, and a Python thread would need the interpreter lock at each wake-up.
+`Worker` runs blocking jobs, such as checkpoints, one at a time in a thread, at a third of the
+overhead of `run_in_executor`. It runs fsyncs in a second, native thread: there are a thousand a
+second, and a Python thread would need the interpreter lock for each.
 
-`DiskSpace` says when the free space of the data directory is low or full. New writes end at a
-reserve, before the disk is really full. The reserve is for the work that goes on without them:
-checkpoints, the vacuum after a deletion, and the next start.
+`DiskSpace` says when the disk is low on space or full. New writes are refused while some space is
+still free. This *reserve* is for checkpoints, for wiping deleted data, and for the next start.
 
-`DiskWatch` detects a slow disk, which makes a node a bad leader: all writes of its shards wait for
-that disk. It only measures, with times from its callers.
+`DiskWatch` detects a slow disk. A node with one should not lead shards, because all their writes
+would wait for it.
 """
 
 import asyncio
@@ -39,42 +37,47 @@ logger = logging.getLogger("contextstore.node")
 
 _REWRITE_CHUNK_BYTES: Final = 1 << 20
 _DATA_NAMES: Final = ("log.db", "state", "ticket.", ".space-probe", "ballast", "lost+found")
-"""Prefixes of the names in a data directory. `lost+found` belongs to the file system."""
+"""Prefixes of the file names that are expected in a data directory. If it has other files too, the
+node leaves its permissions alone."""
 
 Outcome = Callable[[Any, BaseException | None], None]
 
 LOW_SHARE = 0.15
-"""Free share of a disk below which space is low."""
+"""Disk space counts as low when less than this share of the disk is free."""
 
 LOW_BYTES_MAX = 16 << 30
-"""With this much free space, a disk never counts as low. On a large disk, a small share lasts for
-weeks."""
+"""With this much free space, a disk never counts as low on space, however small a share of the disk
+that is."""
 
 RESERVE_SHARE_MAX = 0.05
-"""Maximum share of a disk that is reserved, so that small volumes can be used."""
+"""Maximum share of a disk that is kept free for deletions and maintenance. It caps the configured
+reserve, which could otherwise take up most of a small volume."""
 
 SMALL_RESERVE_BYTES = 16 << 20
-"""The reserve on a small disk, where `RESERVE_SHARE_MAX` would not hold the WALs during a purge. It
-is capped at a quarter of the disk."""
+"""Space kept free for deletions on a small disk, where the usual share (`RESERVE_SHARE_MAX`) would
+be too little to carry out a purge. It is capped at a quarter of the disk."""
 
 SPACE_AGAIN = 1.25
-"""Multiple of the reserve that must be free before a full disk takes writes again. Otherwise it
-would be full again after a few of them."""
+"""Writes stop when free disk space falls below a threshold, and resume only at this multiple of it.
+Otherwise the disk would be full again after a few writes."""
 
 BALLAST_BYTES, BALLAST_BELOW_BYTES = 16 << 20, 1 << 30
-"""Size of the ballast file, and the free space below which it is created. Deleting it makes room
-for purges even if other programs have filled the disk. CockroachDB has such a file too."""
+"""When free disk space falls below `BALLAST_BELOW_BYTES`, the node creates a filler file of
+`BALLAST_BYTES`, as CockroachDB does. Deleting that file makes room for purges even if other
+programs have filled the disk."""
 
 MEAN_WEIGHT = 0.2
-"""Weight of the newest COMMIT in the running mean. About ten COMMITs dominate it."""
+"""Weight of the newest sample in the moving average of the Raft log's commit times. The average
+reflects about the last ten commits."""
 
 SLOW_DISK_HELD_S = 10.0
-"""Time for which a disk still counts as slow, so that leaderships do not move back and forth."""
+"""How long a disk still counts as slow after it has recovered. A node with a slow disk lets other
+nodes lead its shards, and this delay keeps the leadership from moving back and forth."""
 
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """The space of a file system."""
+    """The free and total bytes of a file system."""
 
     free_bytes: int
     """Bytes that are available to this process's user."""
@@ -98,8 +101,8 @@ class DiskAccess:
         self.sync_directory(os.path.dirname(os.path.abspath(path)))
 
     def close_to_others(self, data_dir: str) -> None:
-        """Close an existing data directory to other users: `mkdir` and volumes make it readable
-        for all. Raises `OSError`."""
+        """Remove other users' permissions from an existing data directory, since `mkdir` and
+        mounted volumes usually leave it readable by everyone. Raises `OSError`."""
         status = os.stat(data_dir)
         rights = stat.S_IMODE(status.st_mode)
         # A set-group-ID directory was given to its group on purpose, as Kubernetes does with a
@@ -176,8 +179,8 @@ class DiskAccess:
             os.close(descriptor)
 
     def space(self, directory: str) -> Space | None:
-        """The space of the file system of `directory`; None if it does not report any. May
-        block."""
+        """Return the free and total bytes of the file system that holds `directory`; None if they
+        are not available. May block."""
         try:
             found = os.statvfs(directory)
         except OSError:
@@ -210,7 +213,7 @@ class DiskAccess:
                 self.write_at(path, 0, os.urandom(BALLAST_BYTES))  # Zeros might be compressed.
 
     def drop_ballast(self, directory: str) -> None:
-        """Delete the ballast file, if there is one, to free its disk space."""
+        """Delete the filler file that holds disk space for emergencies, if it exists."""
         if self.exists(path := os.path.join(directory, "ballast")):
             with suppress(OSError):
                 self.remove(path)
@@ -272,13 +275,13 @@ def with_checksum(content: bytes) -> bytes:
 
 
 def without_checksum(stored: bytes) -> bytes | None:
-    """The inverse of `with_checksum`; None if the bytes are damaged."""
+    """Verify and strip the CRC-32 at the end of `stored`. Returns None if it does not match."""
     return stored[:-4] if with_checksum(stored[:-4]) == stored else None
 
 
 class Worker:
-    """A named daemon thread for jobs, and a second thread that the first `sync` starts. Call it
-    only from the thread of the event loop."""
+    """Runs blocking disk work off the event loop: jobs in one thread, in order, and fsyncs in a
+    second thread. Call its methods only from the event loop's thread."""
 
     is_closed = False
     """Whether `close` was called. No more jobs are accepted then."""
@@ -329,8 +332,8 @@ class Worker:
         return await done
 
     def close(self) -> None:
-        """Finish the queued jobs and end the threads. Outcomes of jobs may still arrive afterwards,
-        those of syncs do not. May be repeated."""
+        """Finish the queued jobs and stop the worker's threads. The jobs' callbacks may still run
+        afterwards, but those of pending fsyncs never do. Idempotent."""
         self.is_closed = True
         self._jobs.put(None)
         self._thread.join()
@@ -367,22 +370,22 @@ def settle(future: "asyncio.Future[Any]", result: Any, error: BaseException | No
 
 
 class DiskSpace:
-    """Tracks whether the disk is low on space or full. It counts as full below `reserve_bytes` of
-    free space, or only when a write fails if that is 0."""
+    """Tracks whether the disk is low on space or full. It counts as full when less than
+    `reserve_bytes` is free. With a reserve of 0, writes continue until one fails."""
 
     def __init__(self, reserve_bytes: int) -> None:
         self.found: Space | None = None
-        """The newest measurement; None if the file system reports none."""
+        """The last measurement of the disk's free and total space; None if the file system reports
+        none."""
         self.is_low = False
         """Whether disk space is low, which includes a full disk."""
         self.is_full = False
         self.room_bytes = math.inf
-        """Bytes available for new data at the last measurement; negative on a full disk. It
-        excludes `SPACE_AGAIN` times the reserve, because the log's WAL may not be checkpointed
-        yet."""
+        """Bytes available for new data at the last measurement: the free space, minus what is
+        reserved for maintenance and for accepted writes. It is negative on a full disk."""
         self.overdraft_bytes = 0.0
-        """Bytes that small writes may use beyond `room_bytes`, until the disk is measured as
-        full."""
+        """Extra bytes that small writes may still use when the space for new data (`room_bytes`)
+        has run out. So a nearly full disk refuses large writes first."""
         self.charged_bytes = 0
         """Total estimated disk space of all writes since the node started."""
         self._reserve_bytes = reserve_bytes
@@ -397,6 +400,7 @@ class DiskSpace:
         small = min(SMALL_RESERVE_BYTES, found.size_bytes / 4)
         reserve = min(self._reserve_bytes, max(small, RESERVE_SHARE_MAX * found.size_bytes))
         if reserve:
+            # Keep more than the reserve free, because the log's WAL may not be checkpointed yet.
             self.room_bytes = found.free_bytes - SPACE_AGAIN * reserve - owed_bytes
             self.overdraft_bytes = (SPACE_AGAIN - 0.5) * reserve
         self.is_full = found.free_bytes < reserve * (SPACE_AGAIN if self.is_full else 1)
@@ -405,8 +409,9 @@ class DiskSpace:
 
 
 class DiskWatch:
-    """The running mean of the log's COMMIT times. `limit_s`: mean in seconds above which the disk
-    is slow; 0 disables the check. `now` is the time of a monotonic clock, in seconds."""
+    """Detects a slow disk from the moving average of the Raft log's commit times. The disk is slow
+    if the average exceeds `limit_s`; 0 disables the check. Methods take the time in monotonic
+    seconds."""
 
     def __init__(self, limit_s: float) -> None:
         self.mean_s = 0.0
@@ -428,8 +433,9 @@ class DiskWatch:
             self._slow_until = now + SLOW_DISK_HELD_S
 
     def is_slow(self, now: float) -> bool:
-        """Whether the disk is slow, or was in the last `SLOW_DISK_HELD_S`. A single COMMIT of ten
-        times the limit is enough."""
+        """Whether the disk is slow, or was in the last `SLOW_DISK_HELD_S`. It is slow if commits
+        exceed the time limit on average, or if the running commit has already taken ten times the
+        limit."""
         if self._began is not None and self._limit_s and now - self._began > 10 * self._limit_s:
             self._slow_until = now + SLOW_DISK_HELD_S
         return now < self._slow_until

@@ -23,9 +23,9 @@ class StorageError(Exception):
 
 
 class _OperationFailed(StorageError):
-    """Base class of errors that name a failed operation. It is separate from `StorageError`,
-    because `StorageCorrupt` needs a base without a constructor."""
+    """Base class of the storage errors whose message reads "OPERATION failed on PATH: CAUSE"."""
 
+    # This is not in `StorageError`, because `StorageCorrupt` needs a base without a constructor.
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
         super().__init__(f"{operation} failed on {path}: {cause}")
         self.path = path
@@ -51,8 +51,8 @@ class OtherVersion(StorageError):
 
 
 class StorageCorrupt(Unavailable, StorageError):
-    """A file does not hold what was written to it. A request that needs the data ends with this
-    error, whose `message` names no path."""
+    """A file is corrupt. Requests that need its data fail with this error, so its `message` for
+    clients does not reveal the file's path."""
 
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
         super().__init__(CORRUPT, why="data_corrupt", retry_after_s=1)

@@ -29,7 +29,8 @@ logger = logging.getLogger("contextstore.node")
 
 @dataclass(frozen=True, slots=True)
 class Scripts:
-    """SQL that gives one kind of database the new format, and SQL that undoes it."""
+    """The SQL that migrates a database to the next data format (`up`), and the SQL that reverts it
+    (`down`)."""
 
     up: str = ""
     down: str = ""
@@ -37,7 +38,8 @@ class Scripts:
 
 @dataclass(frozen=True, slots=True)
 class Migration:
-    """The step from one format to the next. It has no scripts if only records change."""
+    """The step from one data format to the next, with SQL for the Raft log and for the shards'
+    databases. The SQL is empty if only the encoding of stored values changes."""
 
     log: Scripts = Scripts()
     state: Scripts = Scripts()
@@ -51,7 +53,8 @@ MIGRATIONS: Final[Sequence[Migration]] = (
 released."""
 
 FIRST_FORMAT: Final = 2
-"""The format of release 0.1. Development versions wrote format 1, in shapes that differed."""
+"""The oldest data format that can be migrated, which is that of release 0.1. Format 1 was used only
+during development, and had no fixed layout."""
 
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The format that this release writes."""
@@ -64,7 +67,8 @@ STATE_SCRIPTS: Final = [migration.state for migration in MIGRATIONS]
 
 
 def note_format(database: apsw.Connection, scripts: Sequence[Scripts]) -> None:
-    """Record in the table `meta` that a database has `DATA_FORMAT`, and how to undo each step."""
+    """Record in a database that it has the current data format. The SQL that reverts each migration
+    is stored too, so that an older release can downgrade the file."""
     database.execute("DELETE FROM meta WHERE key GLOB 'down/*'")
     downs = [(f"down/{number}", each.down) for number, each in enumerate(scripts, FIRST_FORMAT + 1)]
     rows = [("format", DATA_FORMAT), ("release", __version__), *downs]

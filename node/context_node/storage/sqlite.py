@@ -51,7 +51,7 @@ CACHE_BYTES_MIN: Final = 256 * 1024
 """Minimum page cache of a database. A smaller one does not keep the inner pages of the B-trees."""
 
 WAL_KEEP_BYTES: Final = 16 * 1024 * 1024
-"""Size to which a larger WAL file is cut when it restarts."""
+"""After a checkpoint, SQLite reuses the WAL file. A file larger than this is cut to this size."""
 
 Synchronous = Literal["OFF", "NORMAL", "FULL"]
 
@@ -83,8 +83,9 @@ class CommitMark:
     `apsw.Error`."""
 
     def __init__(self, database: str, disk: DiskAccess) -> None:
-        """Read the commit count. Do this before SQLite opens the database. Raises `StorageCorrupt`
-        if the database is gone."""
+        """Read the file that records how many durable commits `database` must have. Do this before
+        SQLite opens the database. Raises `StorageCorrupt` if the database had commits but is
+        gone."""
         self._database, self._path, self._disk = database, database + MARK_SUFFIX, disk
         stored = disk.read_at(self._path, 0, _RECORD_BYTES) if disk.exists(self._path) else b""
         record = without_checksum(stored)
@@ -93,8 +94,8 @@ class CommitMark:
         self.check_file()
 
     def check_file(self) -> None:
-        """Raise `StorageCorrupt` if the database is gone. SQLite would take it for a new one, and
-        delete its WAL."""
+        """Raise `StorageCorrupt` if a database that had commits is missing or empty. SQLite would
+        silently create a new database, and delete the old WAL."""
         if self._commits and not self._disk.size(self._database):
             raise StorageCorrupt(self._database, "open", "the file is missing or empty")
 
@@ -138,10 +139,11 @@ class CommitMark:
             pass  # The next write creates it again.
 
     def checkpoint(self, connection: apsw.Connection, *, truncate: bool = False) -> bool:
-        """Copy the WAL to the database, durably. With `truncate`, empty its file too. Returns False
-        if a reader was in the way. Also raises `StorageCorrupt`.
+        """Copy the WAL into the database durably, and update the file that counts the durable
+        commits. With `truncate`, also empty the WAL file. Returns False if a reader blocked the
+        checkpoint, and raises `StorageCorrupt` if a file is gone.
 
-        The last commit must have been counted, and none may run in the meantime.
+        The last transaction must have called `count`, and no other may run during this call.
         """
         self.check_file()
         try:
@@ -187,12 +189,12 @@ def check_sqlite_version(version: str | None = None) -> None:
 
 
 def open_database(path: str, options: DatabaseOptions) -> tuple[apsw.Connection, CommitMark]:
-    """Open or create the database at `path`. The caller checkpoints it through its mark, and closes
-    it.
+    """Open or create the database at `path`. Returns the connection, and the commit counter that
+    detects lost commits. All checkpoints must go through that counter's `checkpoint`.
 
-    The caller must hold the log store's lock (`DiskAccess.lock`), which keeps other processes out
-    of the data directory. Raises `RuntimeError` for an unsafe library, and `StorageError` if the
-    file cannot be opened, is not a database or is locked.
+    The caller must hold the data directory's lock (`DiskAccess.lock`), and close the connection.
+    Raises `RuntimeError` if SQLite is too old, and `StorageError` if the file cannot be opened, is
+    not a database or is locked.
     """
     check_sqlite_version()
     connection: apsw.Connection | None = None
@@ -223,8 +225,8 @@ def connect(path: str, disk: DiskAccess, statements: int = 4) -> apsw.Connection
 
 
 def open_second_connection(path: str, disk: DiskAccess) -> apsw.Connection:
-    """Open another connection, for a worker thread, to a database that this process has open
-    without `exclusive`. It overwrites freed bytes. Raises `apsw.Error`."""
+    """Open a second connection to a database, for a worker thread, with `secure_delete` on. The
+    first connection must not be exclusive. Raises `apsw.Error`."""
     connection = connect(path, disk, statements=16)
     connection.set_busy_timeout(0)
     connection.wal_autocheckpoint(0)
@@ -254,11 +256,10 @@ def abandon(connection: apsw.Connection) -> None:
 
 
 def wal_file(connection: apsw.Connection) -> int:
-    """Return the address of a connection's open WAL file, for `sync_file` and `Worker.sync`. It is
-    valid until the connection is closed.
+    """Return a pointer to a connection's open WAL file, so that the caller can fsync it in another
+    thread (`Worker.sync`) instead of waiting for the disk during COMMIT.
 
-    With `synchronous` NORMAL, COMMIT does not wait for the disk; the owner syncs the WAL
-    afterwards, just as SQLite would. Raises `apsw.Error`.
+    The pointer is valid until the connection is closed. Raises `apsw.Error`.
     """
     return _file_address(connection, apsw.SQLITE_FCNTL_JOURNAL_POINTER)
 
@@ -266,8 +267,8 @@ def wal_file(connection: apsw.Connection) -> int:
 def check_pages(
     connection: apsw.Connection, path: str, first: int = 0, count: int = 1 << 32
 ) -> int:
-    """Check pages [first, first + count) of the database file, whose last checkpoint must be
-    complete. Returns the number of all its pages. Raises `StorageCorrupt`."""
+    """Verify the checksums of the database's pages [first, first + count), and return the file's
+    total number of pages. The last checkpoint must have completed. Raises `StorageCorrupt`."""
     file = _file_address(connection, apsw.SQLITE_FCNTL_FILE_POINTER)
     pages, corrupt = _native.check_pages(file, first, count)
     if corrupt is not None:

@@ -1,7 +1,8 @@
-"""Refuses a data directory whose log has entries that only an earlier release can apply.
+"""Refuses to upgrade a data directory whose Raft log has entries that only an earlier release can
+apply.
 
-After a crash, the newest writes may be only in the log. Applied by other rules than those under
-which they were acknowledged, they could be refused or give other windows (H1, W5). The check runs
+After a crash, the newest acknowledged writes may be only in the log. A release with different
+compaction rules could refuse them, or build different windows from them (H1, W5). The check runs
 before anything is migrated, so the earlier release can still open the directory (B6).
 """
 
@@ -23,7 +24,8 @@ from context_node.storage.sqlite import abandon, connect
 from context_windows.compaction.revisions import OLDEST_REVISION
 
 RELEASE_BY_LEVEL = {1: "0.1", 2: "0.2"}
-"""The oldest release that opens a log with this feature level."""
+"""For each version of log commands (feature level), the oldest release that supports it. Error
+messages use this to say which release to run."""
 
 
 def check_unapplied_entries(
@@ -61,13 +63,13 @@ def _has_outdated_rules(data: bytes) -> bool:
 
 
 def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
-    """Whether a state database has not applied entry `index`. Returns False for a missing or
-    damaged database, which startup handles later. It avoids `StateStore`, which would migrate the
-    file."""
+    """Whether the shard database at `state_path` has yet to apply the log entry `index`. Returns
+    False for a missing or damaged database, which startup handles later."""
     if not disk.size(state_path):
         return False
     state = None
     try:
+        # `StateStore` would migrate the file, which must stay unchanged for the earlier release.
         state = connect(state_path, disk)
         state.pragma("locking_mode", "EXCLUSIVE")  # Otherwise SQLite creates another file.
         return read_applied(state).index < index

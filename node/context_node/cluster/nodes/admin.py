@@ -1,7 +1,7 @@
-"""The administrator's view of the cluster, and the steps that change it. Works on every node.
+"""The cluster's admin operations: reading its status, moving replicas and leaders, and draining or
+removing nodes. They are idempotent, and can be called on any node.
 
-All steps are idempotent. The view includes nodes that do not respond, as not alive.
-`placement/planner.py` decides which steps to take.
+`placement/planner.py` decides which moves to make.
 """
 
 import asyncio
@@ -45,27 +45,31 @@ COMPARE_TIMEOUT_S = 20.0
 class ClusterAdmin:
     """The cluster's admin API, as served by one node.
 
-    `epoch` arguments are fencing tokens: a change with an older epoch than the newest seen is
-    refused, and 0 skips the check. `shards` is the number of context shards. `absence` explains why
-    a node does not respond.
+    The methods' `epoch` arguments are fencing tokens, which lock out an operator process that has
+    been replaced. A change is refused if its epoch is below the highest one seen, and 0 skips the
+    check.
     """
 
     members: Members
     connections: MemberConnections
     reports: Reports
     endpoint: Endpoint
+    # The number of shards that hold contexts.
     shards: int
     random_bytes: Callable[[int], bytes]
     describe_self: Callable[[], SelfView]
-    """Returns this node and its state, also while it waits for a cluster."""
+    """Returns this node's identity and status. It works even before the node has joined a
+    cluster."""
     begin_cluster: Callable[[str], None]
-    """Makes this node start a cluster, if it waits for one. Returns before the cluster exists.
-    Idempotent."""
+    """Tells a node that is waiting to join a cluster to found a new one with the given id instead.
+    It is idempotent, and returns before the cluster exists."""
+    # Returns why a node does not respond.
     absence: Absence
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads the system group. Only the balancer on that node acts."""
+        """Whether this node leads the Raft group that stores the cluster's membership. Only that
+        node rebalances replicas automatically."""
         return (
             self.members.number != 0
             and self.reports.find_leader(SYSTEM_SHARD) == self.members.number
@@ -116,14 +120,15 @@ class ClusterAdmin:
     async def change_members(
         self, shard: int, promote: tuple[int, ...], remove: tuple[int, ...], epoch: int = 0
     ) -> None:
-        """Make learners voters and remove replicas, in one joint change."""
+        """Promote a shard's learners in `promote` to voters, and remove the replicas in `remove`,
+        in one atomic Raft configuration change."""
         await self._advance(epoch)
         await self.endpoint.call_leader(
             self._checked(shard), rpc.change_members, shard, promote, remove
         )
 
     async def transfer_leader(self, shard: int, node: int, epoch: int = 0) -> None:
-        """Transfer a shard's leadership to its voter on a node."""
+        """Make `node` the leader of a shard. The node must have a voting replica of it."""
         self._check_node(node)
         await self._advance(epoch)
         await self.endpoint.call_leader(self._checked(shard), rpc.transfer_leader, shard, node)
@@ -137,8 +142,8 @@ class ClusterAdmin:
         removed: bool | None = None,
         epoch: int = 0,
     ) -> None:
-        """Cordon, drain or remove a node; None changes nothing. Raises `Unprocessable` for the
-        removal of a node that still has replicas: drain it first."""
+        """Mark a node as cordoned, draining or removed. A flag that is None stays as it is. Raises
+        `Unprocessable` if a node to be removed still has replicas."""
         self._check_node(number)
         if removed:
             view = await self.get_cluster()
@@ -166,7 +171,7 @@ class ClusterAdmin:
         await self._change(RaiseLevel(0, epoch, level))
 
     async def policies(self) -> list[NodePolicies]:
-        """The named policies that the replicas of each node have."""
+        """Ask every node which version of each named window policy its replicas have."""
         return await asyncio.gather(*map(self._policies, self.members.all()))
 
     async def _policies(self, node: NodeRecord) -> NodePolicies:
@@ -216,8 +221,9 @@ class ClusterAdmin:
         )
 
     async def _digest(self, node: int, shard: int, mark: str, until: float) -> StateDigest | None:
-        """Poll a node for its replica's state hash for the comparison `mark`; None if there is none
-        by `until`."""
+        """Poll a node for the hash of its replica of a shard, which it computes when replicas are
+        compared. `mark` is the id of the comparison. Returns None if there is no hash by the time
+        `until`."""
         loop = asyncio.get_running_loop()
         while loop.time() < until:
             try:
@@ -247,12 +253,11 @@ class ClusterAdmin:
         return found[0]
 
     async def _advance(self, epoch: int) -> None:
-        """Record the administrator's fencing token, so that changes with an older one are refused.
-
-        Only the system group stores it, so this is a separate command before the change. A change
-        that a replaced administrator began a moment earlier still takes effect, which is unwanted
-        but safe.
-        """
+        """Store the caller's fencing token (`epoch`) before an admin change, so that later changes
+        from callers with an older token are refused. An epoch of 0 is ignored."""
+        # Only the system group stores the epoch, so this is a separate command before the change. A
+        # change that a replaced administrator began a moment earlier still takes effect, which is
+        # unwanted but safe.
         if epoch:
             await self._change(AdvanceEpoch(0, epoch))
 

@@ -1,8 +1,8 @@
 """The cluster's time, which nodes use to timestamp commands and to expire data.
 
-A shard's time never goes back by itself, and expiry cannot be undone, so neither may depend on one
-machine's clock. Nodes report their clocks to each other, and a node that is far from the median
-uses the median.
+One machine with a clock far in the future could do lasting harm: data would expire early, and a
+shard's timestamps never go back by themselves. So nodes report their clocks to each other, and a
+node that is far from the median uses the median.
 
 Invariant: while a majority of the clocks is right, no node uses a time that is more than `SKEW_MS`
 ahead.
@@ -33,8 +33,8 @@ class ClusterClock:
         self._heard: dict[int, tuple[int, float]] = {}
         """Each node's last reported clock, and the monotonic time at which the report arrived."""
         self._alone: tuple[int, float] | None = None
-        """While no other node reports, the last trusted wall time and the monotonic time when it
-        was taken."""
+        """The reference against which this machine's clock is checked while no other node reports
+        its time: (last trusted Unix milliseconds, monotonic seconds at that moment)."""
 
     def hear(self, node: int, clock_ms: int) -> None:
         """Record the clock that another node has reported."""
@@ -61,8 +61,9 @@ class ClusterClock:
         return own_ms if abs(own_ms - trusted_ms) <= SKEW_MS else min(own_ms, trusted_ms)
 
     def passed_ms(self) -> int:
-        """Return the latest time that a majority of the members' clocks have reached; 0 if too few
-        are known. Data may be expired only by this time."""
+        """Return the latest time that a majority of the nodes' clocks have reached; 0 if too few
+        clocks are known. Expiry must use this time, so that one fast clock cannot delete data
+        early."""
         clocks = sorted([self.own_ms(), *self._others()], reverse=True)
         majority = self.count_members() // 2 + 1
         return clocks[majority - 1] if len(clocks) >= majority else 0

@@ -25,8 +25,8 @@ MessageHandler = Callable[[PeerIdentity, bytes], None]
 
 
 class MemberConnections:
-    """One connection to each other member. Set the handlers and call `start` before the engine
-    runs, and call `stop` after it."""
+    """Keeps a connection to every other node of the cluster. Register the handlers and call `start`
+    before Raft runs, and call `stop` after Raft has stopped."""
 
     def __init__(
         self,
@@ -36,8 +36,8 @@ class MemberConnections:
         random_bytes: Callable[[int], bytes],
         make_transport: Callable[..., Transport] = Transport,
     ) -> None:
-        """With `tls`, nodes prove their identity by certificate as well as by the secret. Raises
-        `SecretError`."""
+        """Load the cluster's shared secret, with which nodes authenticate each other. With `tls`,
+        they also need certificates. Raises `SecretError` if the secret is unusable."""
         self.options = options
         self.secrets = ClusterSecrets(options.cluster_secret_file, options.cluster_secret or "")
         self.advertised = ""
@@ -120,8 +120,8 @@ class MemberConnections:
 
     @property
     def transport(self) -> Transport:
-        """The connections to other nodes. Raises `NotShardLeader` before `start` and after `stop`;
-        the call was not sent then, so the caller may ask another node."""
+        """The transport for sending to other nodes. Before `start` and after `stop` this raises
+        `NotShardLeader`, the error that tells callers that nothing was sent and a retry is safe."""
         if self._transport is None:
             raise NotShardLeader("The node is not connected to the others now; try again shortly.")
         return self._transport

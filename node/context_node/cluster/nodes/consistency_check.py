@@ -25,12 +25,13 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.cluster")
 
 KEPT = 4
-"""Maximum number of digests that a node keeps for each shard."""
+"""Number of recent replica comparisons, for each shard, whose state hashes a node remembers."""
 
 
 def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
-    """Stop a replica whose state hash differs from the majority's. Without a majority for any hash,
-    a difference is only reported. Returns whether the comparison was conclusive."""
+    """Act on a comparison of the state hashes of a shard's replicas: stop the local `replica` if it
+    differs from the majority. If no hash has a majority, any difference is only reported, and this
+    returns False. It also returns False if this replica's hash is missing."""
     node = host_node(replica.group.replica_id)
     digests = {one.node: one.digest for one in comparison.replicas if one.digest}
     if node not in digests:
@@ -55,8 +56,8 @@ def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
 
 @dataclass(eq=False)
 class ConsistencyChecks:
-    """Takes digests of this node's replicas and handles the calls for them.
-    `worker` reads the databases. `spawn` runs a task that ends with the node."""
+    """Hashes the state of this node's replicas on request, so that they can be compared with the
+    replicas on other nodes. `worker` reads the databases, and `spawn` starts a background task."""
 
     store: ReplicaStore
     endpoint: Endpoint
@@ -71,7 +72,9 @@ class ConsistencyChecks:
         self.endpoint.serve(rpc.digest, self._digest)
 
     def note(self, replica: Replica, mark: str) -> None:
-        """Hash a replica's state, called right after it applied a `Compare` entry."""
+        """Start to hash a replica's state for the comparison with the id `mark`. Call this right
+        after the replica has applied the `Compare` log entry, so that all replicas hash the same
+        point of the log."""
         if self.store.shards.held(replica.shard) is not replica:
             return  # replayed during a start, so no caller waits for it
         taken = self._taken.setdefault(replica.shard, {})

@@ -37,11 +37,12 @@ LEADER_WAIT_S_MIN = 3.0
 
 
 def leader_wait_s(options: ClusterOptions, timeout_s: float) -> float:
-    """Maximum time that a request waits for a leader: two elections, since the first may split the
-    votes. At most half of the request timeout: after a timeout the client cannot know whether a
-    write was begun."""
+    """Return how long a request may wait for its shard to get a leader: long enough for two
+    elections, since the first may split the votes, but at most half of the request's timeout."""
     # Raft randomizes its election timeout up to twice the configured length.
     election_s = 2 * options.raft_tick_s * options.election_ticks
+    # Give up well before the timeout, after which the client could not know whether its write was
+    # begun.
     return min(max(LEADER_WAIT_S_MIN, 2 * election_s), timeout_s / 2)
 
 
@@ -152,8 +153,8 @@ class Endpoint:
         return node == self._members.number or self._connections.is_connected(node)
 
     async def _ask_leader(self, shard: int) -> int:
-        """The leader of a shard according to another node; 0 if unknown. A node that has just
-        joined needs this, as it has no reports yet."""
+        """Ask another node which node leads a shard; 0 if unknown. A node that has just joined
+        needs this, because the leaders have not announced themselves to it yet."""
         others = self._members.others()
         self._asked += 1
         for index in range(len(others)):
@@ -177,7 +178,8 @@ class Endpoint:
         self._handlers[call] = handler
 
     def require_leader(self, shard: int) -> Replica:
-        """The replica of a shard that this node leads. Raises `NotShardLeader` if it does not."""
+        """Return this node's replica of a shard. Raises `NotShardLeader` unless that replica is the
+        leader."""
         replica = self._shards.held(shard)
         if replica is None or not replica.leads:
             raise NotShardLeader(leader=self._reports.find_leader(shard))

@@ -1,10 +1,9 @@
-"""Keeps the Raft groups of a cluster running: their ticks, their messages, and signs of life.
+"""Keeps a node's Raft groups running: advances their timers, carries their messages between nodes,
+and sends the node's periodic status reports.
 
-A node has two periodic loops: ticks for its Raft groups, and reports to the other nodes.
-
-`RaftMessages` carries the messages of the groups between the engines of two nodes. A quiesced group
-sends nothing, so nodes send each other liveness messages. When a node becomes silent, the groups
-that it led are woken to elect another leader.
+An idle group stops its own Raft heartbeats (it is *quiesced*), so nodes send each other one
+liveness message for all such groups. When a node becomes silent, the groups that it led are woken
+to elect another leader.
 """
 
 import asyncio
@@ -43,7 +42,8 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class RaftMessages:
-    """Carries Raft messages between this node's engine and other nodes."""
+    """Sends the messages of this node's Raft groups to other nodes, and delivers the messages that
+    arrive."""
 
     def __init__(self, store: ReplicaStore, connections: MemberConnections) -> None:
         self._store = store
@@ -70,7 +70,8 @@ class RaftMessages:
             self._lost(node)
 
     def tick(self) -> None:
-        """Count one tick, and wake the groups led by nodes that have become silent."""
+        """Check, once per Raft tick, which nodes have gone silent. The idle Raft groups that those
+        nodes led are woken, so that they elect new leaders."""
         for node in self._watch.tick():
             self._wake_led_by(node)
 
@@ -120,8 +121,9 @@ class Heartbeat:
         self.pauses = Pauses(options.raft_tick_s * options.election_ticks)
 
     async def run_ticks(self) -> None:
-        """Tick every group each `raft_tick_s`. Missed ticks are skipped: after a pause
-        they would start elections."""
+        """Advance the timers of all Raft groups every `raft_tick_s` seconds. Ticks that were missed
+        while the process was stalled are skipped, because a burst of ticks would start needless
+        elections."""
         loop = asyncio.get_running_loop()
         options = self._options
         due, ticks = loop.time(), 0
@@ -195,7 +197,8 @@ class Pauses:
         self.count = 0
 
     def note(self, late_s: float) -> None:
-        """Count and log a stall if a tick that came `late_s` seconds late indicates one."""
+        """Count and log a stall of this process if a Raft tick was late by more than half the
+        election timeout."""
         if 2 * late_s <= self._election_s:
             return
         self.count += 1

@@ -1,8 +1,9 @@
-"""The members of the cluster, as this node knows them, and the feature level they agreed on.
+"""This node's view of the cluster's members and of its feature level, the newest version of log
+commands that may be used.
 
-A node with a replica of the system group reads both there. Other nodes keep the newest list that a
-member reported, which may be out of date. Only a peer address can be newer than the log: each
-member announces its own.
+Both are stored in a special Raft group, the system group. A node without a replica of that group
+uses what other nodes last reported, which may be out of date. Each member also announces its own
+address directly, so an address can be newer than the stored one.
 
 Clients get the members as the shard map, and send each request straight to the leader of its shard.
 The map is a hint: any node handles any request. Docs: `docs/api/node.md`.
@@ -33,22 +34,24 @@ def address(text: str) -> tuple[str, int]:
 
 
 def recorded_nodes(nodes: bytes) -> tuple[NodeRecord, ...]:
-    """The member list that `Members.keep` wrote to the log; empty if there is none."""
+    """Decode the list of cluster members that the node has saved on its disk; empty if it has saved
+    none."""
     return _node_lists.decode(nodes) if nodes else ()
 
 
 class Members:
-    """This node's view of the cluster's members and feature level. Call `begin` first."""
+    """What this node knows about the cluster's members, and about the version of log commands that
+    they have agreed to use (the feature level). Call `begin` first."""
 
     def __init__(self, store: ReplicaStore, name: str, revision: int) -> None:
-        """`name` is this node's name, `revision` the newest revision of commands that it
-        understands."""
+        """Start with an empty member list. `name` is this node's name, and `revision` is the newest
+        version of log commands that it supports."""
         self.name = name
         self.revision = revision
         self.number = 0
         """This node's number; 0 while it belongs to no cluster."""
         self.cluster_id = ""
-        """Empty while this node belongs to no cluster."""
+        """The id of this node's cluster; empty while it belongs to none."""
         self.unknown = 0
         """The number of the last peer that was missing from this node's member list, or 0. It makes
         this node fetch a newer list."""
@@ -56,13 +59,15 @@ class Members:
         self._reported: tuple[NodeRecord, ...] = ()
         """The members as another node reported them."""
         self._reported_level = 1
-        """The highest feature level that another node reported."""
+        """The highest feature level (the version of log commands that the cluster may use) that
+        another node has reported."""
         self._moved: dict[int, tuple[str, str]] = {}
-        """For each member that announced a new address: that address, and the one that was
-        registered at the time."""
+        """The members that have announced a new address, as node number to (new address, address in
+        the member list at that time)."""
 
     def begin(self, number: int, cluster_id: str, nodes: bytes) -> None:
-        """Start from the data on disk. `nodes` is the member list that `keep` wrote."""
+        """Initialize this node's number, cluster id and encoded member list (`nodes`) from what it
+        saved on disk in its last run."""
         self.become(number, cluster_id)
         self._reported = recorded_nodes(nodes)
 
@@ -78,20 +83,19 @@ class Members:
         self._reported = nodes
 
     def hear_level(self, level: int) -> None:
-        """Record the feature level that another node reported."""
+        """Record another node's report of the cluster's feature level, the version of log commands
+        that may be used. The highest reported level is kept."""
         self._reported_level = max(self._reported_level, level)
 
     def hear_address(self, store: str, peer: str) -> bool:
-        """Take the peer address that a member announced. Returns whether this changes the address
-        at which it is dialed. `peer` is empty if the member's version announces none; then the
-        address in the log counts.
-
-        The new address is used before the log has it: if a majority of the nodes restarted at other
-        addresses, the log cannot change until they reach each other there.
-        """
+        """Record that the member whose data directory has the UUID `store` now listens at the
+        address `peer`. Returns whether the address to connect to has changed. An older release
+        announces an empty address, and is reached at its registered one."""
         known = next((node for node in self.all() if node.store == store), None)
         if known is None or (before := self.peer_address(known)) == peer:
             return False
+        # Use the new address before the log has it. If a majority of the nodes restarted at other
+        # addresses, the log cannot change until they reach each other there.
         self._moved[known.number] = (peer, known.peer)
         if (now := self.peer_address(known)) == before:
             return False
@@ -105,8 +109,9 @@ class Members:
         return True
 
     def may_be_new(self, peer: PeerIdentity) -> bool:
-        """Whether a peer claims a number in this cluster that this node does not know yet. The peer
-        may just have joined, so `unknown` is set to its number."""
+        """Whether a peer says that it belongs to this cluster, but is missing from this node's
+        member list. It may just have joined, so this also asks for a refresh of the list, by
+        setting `unknown`."""
         if not self._is_from_here(peer) or self._record(peer.node) is not None:
             return False
         self.unknown = peer.node
@@ -115,12 +120,14 @@ class Members:
     # --- the members --------------------------------------------------------------------------
 
     def system_state(self) -> ClusterState | None:
-        """The state of the system group; None if this node holds no replica of it."""
+        """Return the cluster-wide state, such as the member list, from this node's replica of the
+        Raft group that stores it; None without such a replica."""
         system = self._store.shards.held(SYSTEM_SHARD)
         return None if system is None else system.machine.cluster
 
     def holds_system(self) -> bool:
-        """Whether this node reads the members from its own replica of the system group."""
+        """Whether this node has its own replica of the cluster's member list, and so need not ask
+        other nodes for it."""
         system = self.system_state()
         return system is not None and bool(system.members)
 
@@ -186,12 +193,14 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """Return the cluster's feature level as this node knows it. It may lag, which is safe."""
+        """Return the cluster's feature level: the newest version of log commands that may be used.
+        This node may learn of a raise late, which only delays its use of new commands."""
         system = self.system_state()
         return max(self._reported_level, system.level if system is not None else 1)
 
     def check_level(self) -> None:
-        """Raise RuntimeError if this node does not understand the cluster's feature level."""
+        """Raise RuntimeError if the cluster uses a newer version of log commands (feature level)
+        than this node supports."""
         if (level := self.level()) > self.revision:
             raise RuntimeError(
                 f"The cluster is at feature level {level}, but this node supports only"
@@ -199,9 +208,9 @@ class Members:
             )
 
     def keep(self) -> bool:
-        """Save the member list and the feature level in the log database, so that the node knows
-        them after a restart even without a replica of the system group. Returns whether the members
-        have changed."""
+        """Save the member list and the cluster's feature level on this node's disk, so that the
+        node knows them right after a restart. Returns whether the members have changed since the
+        last save."""
         if (system := self.system_state()) is not None and system.members:
             newer = (node for node in self._reported if node.number not in system.nodes)
             self._reported = (*system.nodes.values(), *newer)
@@ -242,6 +251,7 @@ class ShardMap(msgspec.Struct, frozen=True):
 
 @lru_cache(maxsize=1024)
 def public_id(store: str) -> str:
-    """Derive the node id that clients see from a data directory's UUID. It is a hash, because nodes
-    identify themselves to each other by the UUID."""
+    """Return the node id that clients see: a hash of `store`, the UUID of the node's data
+    directory. The UUID itself is not revealed, because nodes use it to identify themselves to each
+    other."""
     return blake2b(store.encode(), digest_size=8).hexdigest()

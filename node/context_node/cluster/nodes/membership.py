@@ -49,7 +49,8 @@ class StoreCopied(StorageFailed):
 
 @dataclass(eq=False)
 class Membership:
-    """Joins and registers this node, and handles the calls for membership."""
+    """Joins this node to a cluster, and serves other nodes' requests to join, to list the members
+    or to change them."""
 
     store: ReplicaStore
     members: Members
@@ -72,12 +73,12 @@ class Membership:
         self._client_url = client_url
 
     async def join(self) -> Welcome:
-        """Ask the nodes of `ClusterOptions.join` and the last known members in turn, until one
-        registers this node. A store gets the same number each time.
+        """Join a cluster by asking the `--join` addresses and the last known members in turn, until
+        one accepts this node. The same data directory always gets the same node number.
 
-        Raises RuntimeError if there is no node to ask, if this node does not understand the
-        cluster's feature level, or if its data belongs to another cluster; raises `StoreRemoved` if
-        the cluster removed its store.
+        Raises `StoreRemoved` if the cluster has removed this node. Raises RuntimeError if there is
+        no node to ask, if this release is too old for the cluster, or if the data belongs to
+        another cluster.
         """
         complaint = ""
         if not self._peers_to_ask():
@@ -132,8 +133,8 @@ class Membership:
                 return
 
     async def _ask_through(self, peer: str) -> Welcome | None:
-        """Register through the node at this address. Returns None after a temporary error, and
-        raises any other."""
+        """Ask the node at the address `peer` to register this node as a member. Returns None after
+        a temporary error, and raises an error that a retry cannot fix."""
         try:
             return await self._ask_to_join(peer)
         except (PeerUnavailable, PeerLost, PeerRefused, ApiError, OSError) as error:
@@ -141,7 +142,8 @@ class Membership:
             return None
 
     async def run_registration(self) -> None:
-        """Register this node's addresses and version with the system group, then return."""
+        """Store this node's current addresses and version in the cluster's member list, retrying
+        until that succeeds."""
         rounds = 0
         while True:
             try:
@@ -173,8 +175,8 @@ class Membership:
             return
 
     def _me(self) -> tuple[RegisterNode, str]:
-        """Return this node's registration and its data's cluster id, the arguments of
-        `rpc.join`."""
+        """Build this node's request to join a cluster: its name, addresses and version, and the id
+        of the cluster that its data already belongs to (empty if none)."""
         log, options = self.store.log, self.connections.options
         belongs_to = (
             log.notes.identity.cluster_id
@@ -194,9 +196,12 @@ class Membership:
         return me, belongs_to
 
     async def ask_nodes(self) -> None:
-        """Refresh the member list by asking members in turn, until the list includes the unknown
-        peer, if there is one. Falls back to a `--join` address, because all known members may have
-        been replaced while this node was down."""
+        """Fetch a newer member list from other nodes.
+
+        If a node that is not on the list has contacted this one, keep asking members until one
+        knows it. As a last resort ask a `--join` address, because all known members may have been
+        replaced while this node was down.
+        """
         unknown, self.members.unknown = self.members.unknown, 0
         for member in self.members.others():
             if self.connections.transport.is_connected(member.number):
@@ -216,8 +221,8 @@ class Membership:
             await self._ask_nodes_at(joined[self._joined_asked % len(joined)])
 
     async def _ask_nodes_at(self, peer: str) -> None:
-        """Ask the node at an address for the member list. The unknown peer itself is never asked:
-        it could claim anything."""
+        """Fetch the member list from the node at the address `peer`, ignoring failures. Pass only a
+        configured address, because an unknown node could claim anything."""
         host, port = address(peer)
         try:
             response = await self.connections.transport.request_address(
@@ -255,8 +260,8 @@ class Membership:
         return Welcome(result.number, cluster_id, self.store.shards.count, nodes)
 
     def _check_name(self, member: RegisterNode) -> None:
-        """Refuse a new node that has the same name as a running one. After that one has ended, the
-        new node may join."""
+        """Raise `Unavailable` if a new node wants to join under the name of a member that is still
+        running."""
         members = self.members.all()
         if any(node.store == member.store for node in members):
             return
@@ -300,7 +305,7 @@ class ClusterBootstrap:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the node waits for a cluster that accepts it."""
+        """Whether the node is still waiting to be accepted into a cluster."""
         return self._begins is not None
 
     def check_cluster(self, log: LogStore, has_replicas: bool) -> None:
@@ -460,8 +465,8 @@ class ClusterBootstrap:
 
 
 def _check_error(error: Exception) -> None:
-    """Raise an error that ends the node if retrying cannot help: the cluster removed its store,
-    needs a newer version, or is not the cluster of its data."""
+    """Raise a fatal error if an attempt to join has failed for good: this node was removed, is too
+    old for the cluster, or has another cluster's data. Does nothing for a temporary error."""
     if isinstance(error, Unprocessable) and "number" in error.details:
         raise StoreRemoved(error.message) from None
     if isinstance(error, Unprocessable) and (

@@ -53,16 +53,18 @@ HAND_OVER_S = 2.0
 writes."""
 
 HAND_OVER_AGAIN_S = 0.05
-"""Interval between attempts to transfer leaderships that no follower has taken over."""
+"""Interval at which a stopping node tries again to hand the shards that it still leads to other
+nodes."""
 
 FITNESS_CHECK_S = 0.5
-"""Interval between checks whether this node is fit to lead."""
+"""Interval at which a node checks whether it should give up leading shards, because its disk is
+full or slow or its clock is wrong."""
 
 
 @dataclass(eq=False)
 class ConfChanges:
-    """Handles the calls that change a shard's replicas. `spawn` runs a task whose failure does not
-    end the node."""
+    """Serves the requests that add, promote and remove a shard's replicas. `spawn` starts a
+    background task that may fail without stopping the node."""
 
     store: ReplicaStore
     members: Members
@@ -75,7 +77,8 @@ class ConfChanges:
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._created: dict[int, float] = {}
-        """When this node created its empty replica of each shard."""
+        """By shard, when this node created a new, empty replica. The replica is removed if the
+        leader does not add it to the shard in time."""
         self.reports.on_led(self._drop_if_removed)
         self.reports.on_led(self._end_quarantine)
         self.endpoint.serve(rpc.create_replica, self.create_replica)
@@ -139,10 +142,10 @@ class ConfChanges:
     async def change_members(
         self, shard: int, promoted: tuple[int, ...], removed: tuple[int, ...]
     ) -> None:
-        """Make learners voters and remove replicas, in one joint change. Idempotent.
+        """Promote a shard's learners to voters and remove other replicas, in one atomic Raft
+        configuration change. Idempotent.
 
-        Raises `Unprocessable` for a learner that is too far behind, and for the removal of the
-        leader: transfer its leadership first.
+        Raises `Unprocessable` if a learner is too far behind, or if `removed` includes the leader.
         """
         leader = self.endpoint.require_leader(shard)
         status = leader.group.status()
@@ -173,7 +176,8 @@ class ConfChanges:
             await self._change(leader, changes)
 
     async def _change(self, leader: Replica, changes: list[tuple[int, int]]) -> None:
-        """Propose a configuration change, and wait until it is applied and no longer joint."""
+        """Propose a change to a shard's replicas, and wait until both phases of Raft's joint
+        consensus are complete."""
         engine = self.store.running_engine()
         try:
             with leader.guarding():
@@ -232,7 +236,8 @@ class ConfChanges:
 
 @dataclass(eq=False)
 class LeaderTransfers:
-    """Transfers this node's leaderships."""
+    """Hands the leadership of this node's shards to other nodes: on request, at shutdown, or when
+    its disk or clock has a problem."""
 
     store: ReplicaStore
     connections: MemberConnections
@@ -245,11 +250,10 @@ class LeaderTransfers:
         self.endpoint.serve(rpc.transfer_leader, self.transfer_leader)
 
     async def transfer_leader(self, shard: int, node: int) -> None:
-        """Transfer a shard's leadership to its voter on a node, and wait until this node no longer
-        leads.
+        """Make `node` the leader of a shard, and wait until this node no longer leads it.
 
-        The shard takes no writes during an attempt. So there is none while the voter is silent, and
-        there are at most `TRANSFER_ATTEMPTS`.
+        Each attempt blocks the shard's writes. So this tries at most `TRANSFER_ATTEMPTS` times, and
+        only while the target node responds.
         """
         if self.reports.find_leader(shard) == node:
             return
@@ -326,7 +330,8 @@ class LeaderTransfers:
                 )
 
     def _unfitness(self) -> tuple[str, list[int]]:
-        """Return why this node should not lead (empty if it may), and the nodes with an equal or
+        """Return why this node should not lead shards, such as "the disk is full", or an empty
+        string. Also return the nodes that should not take over, because they have the same or a
         worse problem."""
         spared = self.reports.nodes_with(NodeCondition.DISK_FULL)
         if self.store.space.is_full:

@@ -1,9 +1,9 @@
-"""The reports of nodes: the shards that each leads, its conditions, its clock, and the use of keys.
+"""The status reports that nodes send each other periodically: which shards the sender leads, what
+problems it has, and what its clock says. They let a node find the leader of a shard of which it has
+no replica.
 
-The periodic reports are how a node finds the leader of a shard of which it has no replica.
-
-Separate reports say how much API keys have used of their rates (`admission/rates.py`). If such a
-report is lost, it is not sent again: its requests then count only on their own node.
+Separate reports say how much of their rate limits API keys have used (`admission/rates.py`). A lost
+usage report is not sent again, so its requests count only on the node that served them.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ _encode = msgspec.msgpack.Encoder().encode
 
 ROOM_BYTES_MAX = 1 << 30
 ROOM_UNIT_BYTES = 1 << 20
-"""Free disk space is reported only below `ROOM_BYTES_MAX`, and rounded to this unit, because each
-change causes another report."""
+"""A node rounds its free disk space down to this unit when it reports it to other nodes, so that
+not every write triggers a new report. Space above `ROOM_BYTES_MAX` is not reported."""
 
 KEY_REPORT_DELAY_S = 0.02
 """How long the usage of API keys is collected before it is reported to the other nodes."""
@@ -45,13 +45,15 @@ class ReceivedReport:
 
     report: Report
     at_s: float
-    """When it arrived, in the event loop's time."""
+    """When the status report arrived, in seconds of the event loop's clock."""
     reason: str = ""
-    """Why the node does not serve, in its own words."""
+    """The sender's explanation of why it is not serving requests; empty in a regular status
+    report."""
 
 
 class Reports:
-    """Sends the reports of this node, and keeps the newest one of each other node."""
+    """Sends this node's status reports to the other nodes, and keeps the newest report from each of
+    them."""
 
     def __init__(
         self,
@@ -80,8 +82,8 @@ class Reports:
     def send(
         self, led: Iterable[ReportedShard], conditions: tuple[str, ...], *, is_due: bool
     ) -> None:
-        """Send a report to every other member if it differs from the last one, or if `is_due`: a
-        node that has just connected has none yet."""
+        """Tell all other nodes which shards this node leads (`led`) and what problems it has
+        (`conditions`). A report that equals the previous one is sent only if `is_due`."""
         others, room = self._members.others(), self._store.space.room_bytes
         report = Report(
             tuple(led),
@@ -137,7 +139,8 @@ class Reports:
         return ShardMap(count, tuple(nodes))
 
     def nodes_with(self, condition: NodeCondition) -> list[int]:
-        """The numbers of the other nodes that reported a condition."""
+        """Return the numbers of the other nodes that have reported this problem, such as a full
+        disk."""
         return [node for node, one in self.received.items() if condition in one.report.conditions]
 
     def disk_rooms(self) -> dict[int, int]:
@@ -181,7 +184,8 @@ class Reports:
         self._update_leaders(peer.node, report)
 
     def _update_leaders(self, node: int, report: Report) -> None:
-        """Record which shards a node leads, and wake the groups that it no longer leads."""
+        """Record which shards a node says that it leads. Idle local replicas that wrongly take it
+        for their leader are woken, so that they can elect a new one."""
         for led in report.led:
             known_term, _ = self._reported.get(led.shard, (0, 0))
             if led.term > known_term:
@@ -199,6 +203,7 @@ class Reports:
     def _on_connection(self, _node: int, is_connected: bool) -> None:
         self.changed.set()
         if is_connected:
+            # The node that has just connected has no report yet, so send even an unchanged one.
             self._sent_report = b""
             self.report_due.set()
 

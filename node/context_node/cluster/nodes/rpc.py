@@ -60,7 +60,7 @@ class Follower(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
-    """A replica as its node sees it."""
+    """The Raft status of one replica, as reported by the node that holds it."""
 
     shard: int
     replica_id: int
@@ -90,7 +90,7 @@ class NodeHealth(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
-    """A node as it sees itself."""
+    """The status that a node reports about itself: its version, readiness, health and replicas."""
 
     number: int
     version: str
@@ -99,12 +99,13 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the node is not ready."""
     replicas: tuple[ReplicaStatus, ...]
     epoch: int = 0
-    """The newest fencing token of an administrator; 0 if the node has no replica of the system
-    group."""
+    """The highest fencing token that an admin change has carried; changes with a lower one are
+    refused. It is 0 if the node has no replica of the cluster-wide state."""
     factor: int = 0
-    """The replication factor in its replica of the system group; 0 without a replica."""
+    """The number of replicas that each shard should have; 0 if the node has no replica of the
+    cluster-wide state."""
     revision: int = 1
-    """The newest revision of commands that the node understands."""
+    """The newest version of log commands that the node's release supports."""
     has_slow_disk: bool = False
     archive: ArchiveView | None = None
     """How far the Postgres archive lags behind this node; None without an archive."""
@@ -118,13 +119,14 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
 
 
 AdminCommand = MarkNode | SetReplication | RaiseLevel | AdvanceEpoch
-"""An administrator's change to the cluster. The leader replaces `at_ms` with its own time."""
+"""A command with which an administrator changes the cluster. The leader that receives it sets its
+timestamp, `at_ms`."""
 
 
 RAFT, REPORT, QUIESCE, AWAKE, BEAT, KEYS = b"R", b"L", b"Q", b"W", b"B", b"K"
-"""The first byte of a one-way message, which gives its type: Raft messages, a status report, a
-notice that groups are quiesced, a refusal to quiesce, a liveness heartbeat, or the usage of API
-keys."""
+"""The first byte of a one-way message between nodes, which gives its type. In order: Raft messages,
+a status report, a leader's notice that idle groups stop their heartbeats, a follower's objection to
+that notice, a sign of life, and the usage of API keys."""
 
 
 class ReportedShard(msgspec.Struct, frozen=True, array_like=True):
@@ -145,7 +147,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
 
     led: tuple[ReportedShard, ...]
     level: int = 1
-    """The cluster's feature level, as the sender knows it."""
+    """The newest version of log commands that the cluster may use (its feature level), as the
+    sender knows it."""
     has_slow_disk: bool = False
     peer: str = ""
     """The address that other nodes dial (`host:port`)."""
@@ -153,9 +156,11 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     """The node's current problems, as `NodeCondition` values. A newer version may send unknown
     ones."""
     unreached: tuple[int, ...] | None = None
-    """The members that the node is not connected to; None if it only sent a failure notice."""
+    """The members to which the sender has no connection. None if the sender has only announced that
+    it cannot serve, instead of sending a full report."""
     clock_ms: int | None = None
-    """The node's clock in Unix milliseconds; None if it only sent a failure notice."""
+    """The sender's clock in Unix milliseconds. None if the sender has only announced that it cannot
+    serve, instead of sending a full report."""
     disk_room_bytes: int | None = None
     """Disk space available for new data, rounded down; None if the node has plenty."""
 
@@ -236,7 +241,8 @@ def encode_error(error: ApiError) -> bytes:
 
 
 _NOT_HERE = "not_here"
-"""The code of `NotShardLeader` between nodes. The leader is sent in the details."""
+"""The error code with which a node tells another that it does not lead a shard (`NotShardLeader`).
+The error's details name the leader, if known."""
 
 
 def _read(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, Result]:

@@ -24,18 +24,19 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.cluster")
 
 SNAPSHOT_KEPT_S = 60.0
-"""Time without a request for a chunk after which a snapshot is removed."""
+"""A leader deletes a snapshot when no follower has fetched a chunk of it for this long."""
 
 SNAPSHOT_CHECK_S = 0.25
-"""Interval between checks for followers that need a snapshot. Each check wakes an idle node."""
+"""Interval at which a leader checks whether any follower needs a snapshot. A shorter one would cost
+an idle node more CPU time."""
 
 PULLS_AT_ONCE = 2
 """Maximum number of snapshots that a node fetches at the same time."""
 
 
 class SnapshotTransfers:
-    """Sends and receives Raft snapshots. `spawn` runs a task whose failure does not end the
-    node."""
+    """Sends Raft snapshots to followers that are far behind, and fetches and installs snapshots
+    from leaders. `spawn` starts a background task that may fail without stopping the node."""
 
     def __init__(
         self,
@@ -122,7 +123,8 @@ class SnapshotTransfers:
         snapshot.discard()
 
     def _withdraw(self, shard: int) -> None:
-        """Make Raft stop announcing the snapshot."""
+        """Stop offering a shard's snapshot to its followers, because the file is about to be
+        deleted."""
         replica = self._store.shards.held(shard)
         if replica is not None and replica.failure is None:
             with suppress(Unavailable), replica.guarding():

@@ -13,11 +13,12 @@ logger = logging.getLogger("contextstore.audit")
 _ERASURES = Counter(
     {(PURGE, cause): 0 for cause in get_args(Cause)} | {(ERASE_MESSAGE, "request"): 0}
 )
-"""The erasures that this process has proposed, by action and cause."""
+"""Counts the purged contexts and erased messages that this node has handled as the leader, by
+action and cause."""
 
 
 def log_event(event: AuditEvent, context_id: str = "") -> None:
-    """Log an event with those of its fields that have a value."""
+    """Write an audit event to the process's log, leaving out empty fields."""
     actor = event.actor
     fields = {
         "action": event.action,
@@ -37,7 +38,8 @@ def log_event(event: AuditEvent, context_id: str = "") -> None:
 
 
 def log_erasure(event: AuditEvent, context_id: str) -> None:
-    """Log and count an erasure."""
+    """Log the audit event of a purged context or an erased message, and count it for the
+    metrics."""
     _ERASURES[event.action, event.actor.cause] += 1
     log_event(event, context_id)
 

@@ -105,7 +105,8 @@ WithoutContext = (
     | BeginWithdrawal
     | EndWithdrawals
 )
-"""Commands that name no context."""
+"""Log commands that do not target one existing context, such as changes to policies or to the
+cluster."""
 
 WithoutKey = (
     Tombstone
@@ -132,7 +133,7 @@ WithText = (
     | RebuildWindow
     | PinMessage
 )
-"""Commands for a context that carry messages."""
+"""Log commands that change a context and may contain the text of messages."""
 
 
 def load_context(
@@ -153,9 +154,9 @@ def load_context(
 
 
 def needs_stored_rows(command: Command, state: ShardState) -> bool:
-    """Whether pending changes must be written to the database before this command is applied. Such
-    a command may change old rows that readers fetch from the database, so another flush must follow
-    it."""
+    """Whether a command works on the database's rows, as erasing an old message does. The replica
+    must then write its in-memory changes to the database both before and after it applies the
+    command."""
     # After a clock reset, a pending deletion of old idempotency keys would delete new ones too.
     if isinstance(command, EraseMessage | FinishLoad | ResetClock):
         return True
@@ -169,8 +170,9 @@ def needs_stored_rows(command: Command, state: ShardState) -> bool:
 def without_references(
     command: Command, context_of: Callable[[str], Context | None], store: StateStore
 ) -> Command:
-    """Return the command with its references to stored messages replaced by the messages
-    themselves. Raises `RowsGone`."""
+    """Fill in the messages that a command only refers to. To keep the Raft log small, a command may
+    point to messages that are already stored instead of carrying them. Raises `RowsGone` if they
+    cannot be read."""
     if isinstance(command, Returning) and has_references(command):
         context = context_of(command.context_id)
         if context is not None:
@@ -224,13 +226,15 @@ def found_for(
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
-    """Whether a command that had no effect may have put erased text into the Raft log again, so
-    that the log needs another vacuum.
+    """Whether a command that changed no context may still have left erased text in the Raft log, so
+    that the log's files must be cleaned again.
 
-    Examples are a retry, a late summary, and a part of a fork that an erasure has cancelled. It
-    also holds for `BeginWithdrawal`, because earlier appends may carry the text among their
-    candidates for recall.
+    For example, a client retries an append after its message was erased. The retry has no effect,
+    but its log entry contains the text. A late summary or a part of a cancelled fork can do the
+    same.
     """
+    # `BeginWithdrawal` carries no text itself, but earlier appends may carry the erased text among
+    # their candidates for recall.
     if isinstance(command, FinishLoad | BeginWithdrawal):
         return True
     if isinstance(command, AppendMessages) and command.recall and command.recall.shared:

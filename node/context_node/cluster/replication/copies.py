@@ -1,7 +1,8 @@
-"""Work on a long window, done in a thread on a copy of the state machine (S1).
+"""Runs slow work on a large window in a thread, so that it does not block the event loop (S1). The
+thread uses a private copy of the shard's state machine.
 
-The copy is what a restart would read from the database, so it gives the same results as the
-original (W5). Replicas therefore need not agree on which commands they apply in this way.
+The copy is read from the database, as after a restart, so it gives the same results as the original
+(W5). Each replica can therefore decide for itself which commands it applies in this way.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,15 +26,15 @@ Result = TypeVar("Result")
 
 
 class MachineCopy(NamedTuple):
-    """A private copy of a shard's state machine with at most one context, and a reader of its
-    database."""
+    """A private copy of a shard's state machine, with which a thread can work on one context, and
+    the database view that it reads from."""
 
     machine: Machine
     store: StateStore
 
     def apply(self, index: int, command: Command) -> CommandOutcome:
-        """Apply a command to the copied context. Afterwards the copy no longer needs the
-        database."""
+        """Apply a command to this copy of the state machine. It also loads the context's whole
+        window, so that the copy stays usable after its database connection closes."""
         machine, context_of = self.machine, self.machine.contexts.get
         command = without_references(command, context_of, self.store)
         outcome = machine.apply(index, command, found_for(command, machine, context_of, self.store))

@@ -1,10 +1,10 @@
-"""Admits the commands of a replica by their size, so that they leave the disk's reserve free.
+"""Refuses writes that would use up the disk space that is reserved for deletions and maintenance.
 
-Free space is measured only now and then. In between, the commands of all replicas are charged to
-the node's `DiskSpace`. Each measurement subtracts what is admitted but not yet in the files.
+Free space is measured only now and then. In between, each accepted command is deducted from the
+last measurement. A new measurement also deducts the commands that are accepted but not yet written.
 
-A file is charged as a whole with its first chunk. So of several uploads that do not fit together,
-some complete, and the others are refused before they have written anything.
+An upload reserves the space for a whole file with its first chunk. So of several uploads that do
+not fit together, some complete, and the others are refused before they have written anything.
 """
 
 import math
@@ -21,7 +21,8 @@ COPIES: Final = 4
 their two WALs."""
 
 SMALL_BYTES: Final = 64 << 10
-"""Commands below this size, except for file chunks, are accepted until the disk counts as full."""
+"""Size below which a write is still accepted on a nearly full disk that already refuses larger
+writes. Chunks of uploaded files never count as small."""
 
 DISK_FULL: Final = (
     "The disk is full: only reads and deletions work. Writes work again as soon as there is space."
@@ -49,7 +50,8 @@ class DiskRoom:
         self._charged_max = self._space.charged_bytes + room_bytes
 
     def check(self, command: Command, size_bytes: int) -> None:
-        """Raise `Unavailable` unless a command of this encoded size fits."""
+        """Raise `Unavailable` unless the disk has room for a command whose encoded size is
+        `size_bytes`."""
         if self.is_full:
             raise Unavailable(DISK_FULL, retry_after_s=FULL_RETRY_S, why="disk_full")
         room = self._charged_max - self._space.charged_bytes
@@ -66,7 +68,8 @@ class DiskRoom:
             )
 
     def charge(self, command: Command, size_bytes: int) -> None:
-        """Deduct a command from the available disk space, whichever replica has proposed it."""
+        """Deduct the space that a command will take from the node's estimate of its free disk
+        space. Both leaders and followers call this."""
         if isinstance(command, StoreChunk):
             size_bytes = self._unclaimed_bytes(command)
             self._claims[command.upload] = _bytes_from(command) - len(command.data)

@@ -1,14 +1,14 @@
-"""The main loop of a node's Raft groups, and the commits of their shared log.
+"""The main loop of a node's Raft groups, and the writer of the log that they share.
 
-Each turn drains the groups that have work: it writes their records to the log, sends their messages
-to other nodes, and applies committed entries and completes their writes. The order is essential:
-the rules P1 to P14 (docs/internals/rules.md). A group learns that its record is durable only after
-the sync of the commit that contains it (P12), and only then may entries be committed, applied and
-acknowledged. After a failed commit nothing is written or acknowledged (P10).
+For each group with pending work, `Engine` writes new entries to the log, sends messages to other
+nodes, applies committed entries and answers the waiting writes. The order is essential: see the
+rules P1 to P14 in docs/internals/rules.md. A group is told that its entries are durable only after
+their fsync (P12), and only then may they be committed, applied and acknowledged. After a failed log
+write, nothing more is written or acknowledged (P10).
 
-`LogWriter` writes the records of all replicas: one commit at a time, with one fsync each. While a
-batch is being synced, the next one gathers, so that one fsync serves all shards. Other changes of
-the log join the next commit. Jobs run between two commits.
+`LogWriter` writes the entries of all groups in batches. While one batch is being synced, it
+collects the next, so that one fsync serves all shards. Maintenance jobs on the log run between two
+batches.
 """
 
 import asyncio
@@ -40,21 +40,22 @@ ShardMessage = tuple[int, bytes]
 GATHER_S = 0.005
 """Maximum time that a batch of log writes waits for more records before it is committed."""
 
+# PostgreSQL's `commit_delay` is similar, but sleeps.
 QUIET_TURNS = 3
-"""Number of turns of the event loop without a new record after which a batch is closed. Clients
-often send their next request right after a response, and it takes about this many turns from the
-socket to the batch. A single writer loses microseconds, and many writers share each fsync.
-PostgreSQL's `commit_delay` is similar, but sleeps."""
+"""A batch of Raft log writes goes to disk once nothing was added to it for this many event loop
+iterations. That is about how long a new request takes from its socket to the batch. So concurrent
+writers share an fsync, and a single writer loses only microseconds."""
 
 JOINING_TURNS = 5
-"""Extra event loop iterations for which a batch stays open, so that a caller of `next_batch` has
-time to build its command."""
+"""Extra event loop iterations for which a batch of log writes stays open when a request has been
+waiting to share its fsync (`next_batch`). They give that request time to add its write."""
 
 
 class Engine:
-    """Drives the replicas of a node.
+    """Runs Raft for all replicas of a node: writes their log, sends their messages and applies
+    their committed entries.
 
-    - `boot`: unique to this start.
+    - `boot`: an id that is unique to this start of the node.
     - `on_failure`: called once, when the log cannot be written. The engine does nothing after that.
     - `send`: sends Raft messages, each with its shard, to a node.
     - `on_snapshot`: called when a leader wants to replace a replica's state.
@@ -89,12 +90,13 @@ class Engine:
         self._boot = boot
         self._on_failure = on_failure
         self._queue: dict[Replica, None] = {}
-        """Replicas whose group has work, in the order in which they are drained."""
+        """The replicas with pending Raft work, in the order in which they will be processed."""
         self._is_turn_due = False
         self._send = send
         self._on_snapshot = on_snapshot
         self.has_new_leader = False
-        """Set when a replica of this node has become a leader. The reader clears it."""
+        """Set when a replica on this node becomes a leader. The heartbeat task clears it and has
+        the other nodes informed."""
         self._outbox: dict[int, list[ShardMessage]] = {}
 
     @property
@@ -109,17 +111,17 @@ class Engine:
 
     @property
     def disk(self) -> DiskWatch:
-        """The speed of the log's disk."""
+        """The monitor that times the Raft log's fsyncs, to detect a slow disk."""
         return self.writer.disk
 
     def add(self, replica: Replica) -> None:
-        """Start driving a replica."""
+        """Start running Raft for a replica."""
         self.replicas[replica.shard] = replica
         self.queue(replica)
 
     def remove(self, replica: Replica, reason: str) -> None:
-        """Stop driving a replica and drop its gathered records. Its pending requests are refused
-        with `reason`."""
+        """Stop running Raft for a replica, and discard its log records that are not written yet.
+        Its pending requests fail, and new ones are refused with `reason`."""
         replica.fail(reason)
         self.leaderships.forget(replica)
         self.writer.forget(replica)
@@ -146,14 +148,15 @@ class Engine:
         self.writer.commit()
 
     def tick(self) -> dict[int, list[QuiesceNotice]]:
-        """Advance all active groups by one tick. A sole member that leads and has no pending
-        requests needs no ticks.
+        """Advance the timers of all active Raft groups by one tick.
 
-        Groups that are led here and have nothing to do are quiesced instead. Returns the messages
-        about that for their members, by node.
+        An idle group that this node leads is put to sleep (quiesced) instead, so that it sends no
+        more heartbeats. Returns the notices that tell the followers so, by the node to send them
+        to.
         """
         notices: dict[int, list[QuiesceNotice]] = {}
         for replica in list(self.replicas.values()):
+            # A leader without other members needs ticks only to time out its pending requests.
             if replica.is_quiesced or (
                 not replica.has_peers and replica.leads and not replica.has_requests
             ):
@@ -170,9 +173,9 @@ class Engine:
         return notices
 
     def quiesce(self, node: int, notices: Iterable[QuiesceNotice]) -> list[int]:
-        """Handle another node's notices that the groups it leads are quiesced. The local replicas
-        apply what is committed and stop ticking. Returns the shards whose state differs and that
-        stay awake."""
+        """Handle a leader's notices that its idle Raft groups stop sending heartbeats. The replicas
+        here apply what is committed and stop their election timers. Returns the shards that must
+        stay active, because the replica here does not match the leader's state."""
         awake = []
         for notice in notices:
             replica = self.replicas.get(notice.shard)
@@ -197,15 +200,17 @@ class Engine:
         return False
 
     def wake(self, shards: Iterable[int]) -> None:
-        """Resume the ticks of these groups. Their leaders send heartbeats for a while."""
+        """Restart the Raft timers of these shards, which stop while a shard is idle. A leader then
+        sends heartbeats for at least one election timeout."""
         for shard in shards:
             if (replica := self.replicas.get(shard)) is not None:
                 replica.is_quiesced = False
                 replica.awake_until = replica.ticks + replica.election_ticks
 
     def wake_led_by(self, node: int, silent_ticks: int = 0) -> None:
-        """Wake the quiesced groups whose leader's node has become silent. `silent_ticks` counts
-        towards their election timeout, so they fail over as fast as active groups."""
+        """Restart the election timers of the idle Raft groups whose leader is on `node`, which has
+        stopped responding. The `silent_ticks` that have already passed count towards the timeout,
+        so idle groups fail over as fast as active ones."""
         for replica in led_by(self.replicas.values(), node):
             replica.is_quiesced = False
             with suppress(Unavailable), replica.guarding():
@@ -239,8 +244,9 @@ class Engine:
                 replica.stop(error)
 
     def hand_over(self, replica: Replica, to: int) -> bool:
-        """Transfer the leadership of a group that is led here to the member `to`. Returns False if
-        that is not a voter, is already taking over, or if the replica has just stopped."""
+        """Start to transfer the leadership from the local `replica` to the replica with the id
+        `to`. Returns False if the target is not a voter or is already taking over, or if the local
+        replica has just stopped."""
         with suppress(Unavailable), replica.guarding():
             if replica.group.transfer_leader(to):
                 self.leaderships.note_transfer(replica, to)
@@ -272,9 +278,9 @@ class Engine:
             self._outbox.setdefault(host_node(to), []).append((shard, message))
 
     def _drain(self, replica: Replica, persisted: int | None = None) -> None:
-        """Process one group's pending Raft work: send messages, queue log records, apply entries
-        and serve reads. `persisted` is the number of the newest `Ready` that has become durable. A
-        bug stops only this replica."""
+        """Process a replica's pending Raft work: send messages, queue log writes, apply entries and
+        serve reads. After an fsync, `persisted` is the number of the newest batch of raft-rs output
+        (`Ready`) that is now durable."""
         if replica.failure is not None or self.writer.failure is not None or replica.is_installing:
             return
         group = replica.group
@@ -302,6 +308,7 @@ class Engine:
         except StorageError as error:
             self.fail(error)
         except Exception as error:
+            # A bug stops only this replica, so that the node's other shards keep working.
             replica.stop(error)
 
     def _take_role(self, replica: Replica, leader: int, role: int) -> None:
@@ -310,9 +317,9 @@ class Engine:
         self.has_new_leader |= role == Role.LEADER
 
     def _send_messages(self, replica: Replica, ready: Ready) -> bool:
-        """Send the messages of a Raft `Ready`, holding back those that must wait for the disk.
-        Returns False if it brings a snapshot, in which case the caller must ignore the rest of
-        it."""
+        """Queue the outgoing messages in `ready`, a batch of output from raft-rs, holding back
+        those that must wait for an fsync. If `ready` announces a snapshot, start installing it
+        instead and return False; the caller must then ignore the rest of `ready`."""
         if ready.snapshot is not None:
             replica.expect_snapshot()
             self._on_snapshot(replica, ready)
@@ -342,8 +349,8 @@ class Engine:
         self.writer.change(change)
 
     async def log_job(self, job: Callable[[LogStore], Any]) -> None:
-        """Run a job after all earlier changes of the log are durable; see `LogWriter.run`. An empty
-        job only waits for them."""
+        """Run `job` on the Raft log in a worker thread, once all earlier changes to the log are
+        durable. To just wait for those changes, pass a job that does nothing."""
         await self.writer.run(job)
 
     async def settled(self) -> None:
@@ -352,8 +359,9 @@ class Engine:
             await self.writer.next_idle()
 
     def fail(self, error: BaseException) -> None:
-        """The log cannot be written: refuse all requests from now on (P10). On a full disk, applied
-        state can still be read. A corrupt state database stops only its replica."""
+        """Handle a storage error, normally by refusing all requests from now on (P10). If the disk
+        is only full, existing data stays readable. If one replica's database is corrupt, only that
+        replica stops."""
         if self.is_failed:
             return
         if isinstance(error, StorageCorrupt) and error.path != self.log.path:
@@ -370,16 +378,16 @@ class Engine:
         self._on_failure(error)
 
     def close(self) -> None:
-        """End the worker after its current work. The caller flushes the replicas first, if
-        possible."""
+        """Stop the thread that writes the Raft log, after its current work. If possible, write the
+        replicas' changes to their databases first."""
         self.writer.close()
 
 
 class LogWriter:
     """Writes the Raft records of all replicas to the log in batches, with one fsync for each batch.
 
-    `on_durable` receives the replicas whose records were synced, each with the number of its
-    `Ready`. `on_failure` is called when the log cannot be written.
+    After each fsync, `on_durable` receives the replica and the sequence number of every record in
+    the batch. `on_failure` is called when the log cannot be written.
     """
 
     def __init__(
@@ -406,10 +414,11 @@ class LogWriter:
         self._on_failure = on_failure
         self._gathered: list[ShardRecord] = []
         self._promises: list[tuple[Replica, int]] = []
-        """The replica and `Ready` number of each record in the next batch, to report once it is
-        durable."""
+        """Whom to notify when the next batch of log writes is durable: each record's replica, and
+        the sequence number that raft-rs gave the record."""
         self._has_changes = False
-        """Whether the log's open transaction contains a change other than a batch."""
+        """Whether the log has an uncommitted change other than new Raft records, such as a
+        truncation."""
         self._jobs: list[tuple[Callable[[], Any], Callable[[BaseException | None], None]]] = []
         self._is_busy = False
         """Whether a commit is being synced or a job runs. Nothing else may use the log then."""
@@ -421,19 +430,21 @@ class LogWriter:
         self._quiet_turns = 0
         self._opened_at = 0.0
         self._joining: deque[asyncio.Future[None]] = deque()
-        """A future for each caller that is waiting in `next_batch`."""
+        """A future for each request that is waiting for the next batch of log writes, in order to
+        share its fsync."""
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
     # --- batches ------------------------------------------------------------------------------
 
     def gather(self, replica: Replica, number: int, record: bytes) -> None:
-        """Add the record of Ready `number` to the next batch. `commit` writes it."""
+        """Add a replica's Raft record to the next batch of log writes. `number` is its sequence
+        number from raft-rs, which is reported back once the record is durable."""
         self._gathered.append((replica.shard, record))
         self._promises.append((replica, number))
 
     def forget(self, replica: Replica) -> None:
-        """Drop the gathered records of a removed replica."""
+        """Discard a removed replica's records from the batch that has not been written yet."""
         self._gathered = [
             (shard, record) for shard, record in self._gathered if shard != replica.shard
         ]
@@ -442,8 +453,8 @@ class LogWriter:
         ]
 
     def commit(self) -> None:
-        """Commit the gathered records soon. While the log is busy, they wait for the next
-        commit."""
+        """Schedule the collected Raft records to be written and fsynced. If an fsync or a job is
+        using the log, they are written after it."""
         if self._is_busy or self.failure is not None or self._is_closed:
             return
         # A job needs the log without an open transaction, so earlier changes are committed first.
@@ -542,7 +553,8 @@ class LogWriter:
     # --- other changes, and jobs --------------------------------------------------------------
 
     def change(self, change: Callable[[LogStore], None]) -> None:
-        """Add a change to the next commit, now or as soon as the log is free."""
+        """Call `change` on the log, for example to truncate it, as soon as no fsync or job is using
+        the log. The change becomes durable with the next commit."""
         if self.failure is not None:
             return
         if self._is_busy:
@@ -586,11 +598,11 @@ class LogWriter:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is gathered, being written or running."""
+        """Whether the log writer has nothing to write, and no fsync or job is running."""
         return not (self._gathered or self._is_busy or self._is_closing_batch or self._has_changes)
 
     async def next_idle(self) -> None:
-        """Wait until `commit` next finds nothing to do, or until the writer stops."""
+        """Wait until the log writer next runs out of work, or stops after an error."""
         self._idle.clear()
         await self._idle.wait()
 
@@ -603,7 +615,8 @@ class LogWriter:
         self._idle.set()
 
     def close(self) -> None:
-        """End the worker after its current work. Gathered records are not written."""
+        """Stop the log's worker thread after its current work. Records that are still waiting to be
+        written are dropped."""
         self._is_closed = True
         self._worker.close()
         if self._is_syncing:

@@ -1,9 +1,9 @@
-"""Writes the changes of a replica's state machine to its database, and knows how far they are
-stored and durable.
+"""Writes a replica's in-memory changes to its database (a *flush*), and tracks up to which log
+entry they are written and fsynced.
 
     await replica.flusher.stored()    # before a read of the database that needs all changes
 
-`maintenance` decides when to flush and checkpoint otherwise.
+Apart from such reads, `maintenance` decides when to flush and checkpoint.
 
 Invariant: `machine.changes` contains exactly the changes of the entries after `stored_index`.
 """
@@ -20,13 +20,14 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageCorrupt, StorageError
 
 FLUSH_PREPARATIONS = 3
-"""Maximum number of passes that compress new messages ahead of a flush while writes continue. The
-flush does the rest itself, which blocks the event loop."""
+"""New messages are compressed in the background before they are written to the database, and more
+may arrive in that time. After this many passes, the rest are compressed during the write, which
+blocks the event loop."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
-"""Ahead of a flush, `SLICE_BYTES` of messages are compressed in each event loop iteration, and a
-message above `THREAD_ABOVE_BYTES` goes to a thread. For smaller ones, competing for the interpreter
-lock would cost more than it saves."""
+"""Before messages are written to the database, they are compressed at `SLICE_BYTES` per event loop
+iteration. Only a message above `THREAD_ABOVE_BYTES` is compressed in a thread, because for smaller
+ones a thread costs more than it saves."""
 
 
 class Source(Protocol):
@@ -39,8 +40,9 @@ class Source(Protocol):
 
 
 class Flusher:
-    """Writes one replica's applied changes to its database, which must be up to date when this
-    object is created. `on_storage_error` is called if a flush for a read fails."""
+    """Writes a replica's in-memory changes to its database, which must be up to date when this
+    object is created. `on_storage_error` is called if such a write fails while a request waits for
+    it."""
 
     def __init__(
         self,
@@ -57,13 +59,15 @@ class Flusher:
         here (P7)."""
         self.durable_term = source.applied_term
         self.members_index = source.applied_index
-        """Log index of the newest membership change applied since the start. Maintenance makes it
-        durable soon, because after a crash it takes effect only if it is known to be committed."""
+        """Log index of the newest change to the shard's set of replicas. The database is fsynced up
+        to here soon. Otherwise, after a crash, the replica might not know that the change was
+        committed, and use the old set."""
         self.lock = asyncio.Lock()
         """Held while a worker checkpoints, vacuums or hashes the database. No flush may run
         then."""
         self.dirty_since: float | None = None
-        """When the oldest change was applied that is not in the database; None without changes."""
+        """Since when the replica has had changes that are not written to its database, in the event
+        loop's time; None if it has none."""
         self._machine = machine
         self._store = store
         self._source = source
@@ -88,8 +92,8 @@ class Flusher:
         self.durable_index, self.durable_term = index, term
 
     async def stored(self) -> None:
-        """Flush once no other job uses the database, so that applied state can be read from it.
-        Raises `Unavailable`."""
+        """Write all of the replica's in-memory changes to its database, so that a following query
+        sees them. Waits for any job that is using the database. Raises `Unavailable`."""
         if self._source.failure is None and not self.has_changes:
             return
         async with self.lock:
@@ -130,13 +134,14 @@ class Flusher:
                     await asyncio.sleep(0)
 
     def steps(self) -> list[Step]:
-        """Return the steps that would prepare the next flush; empty if the flush is quick
-        anyway."""
+        """Return the jobs that compress and index new messages before they are written to the
+        database; empty if there is too little work to be worth doing ahead."""
         return self._store.prepared.steps_for(self._machine.changes)
 
     def flush(self) -> None:
-        """Write applied changes to the state database, in one transaction with the applied index.
-        Without fsync: the log has them."""
+        """Write the replica's in-memory changes and its applied index to its database, in one
+        transaction. This needs no fsync, because after a crash the changes are replayed from the
+        Raft log."""
         if not self.has_changes:
             return
         machine, source = self._machine, self._source

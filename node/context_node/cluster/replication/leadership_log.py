@@ -1,7 +1,7 @@
-"""Records which leaderships this node gained and lost, and why, for the log and the metrics.
+"""Records when this node becomes or stops being a shard's leader, for the log and the metrics.
 
-A transfer is intentional. A leader that is replaced, or that heard no majority of its members for
-an election timeout, was partitioned or stalled.
+It tells planned transfers apart from unplanned losses, which point to a network partition or a
+stalled process.
 """
 
 import logging
@@ -45,8 +45,8 @@ _MESSAGES = {
 
 @dataclass(slots=True)
 class _Tenure:
-    """A group that this node has led since `term`. `asked` has the members that were asked to take
-    over, each with the replica's tick of the request."""
+    """One period in which this node leads a shard, beginning in the Raft term `term`. `asked` maps
+    each replica that was asked to take over to the tick at which it was asked."""
 
     term: int
     asked: dict[int, int] = field(default_factory=dict)

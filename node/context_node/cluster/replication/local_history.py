@@ -17,8 +17,8 @@ SMALL_QUERY_BYTES = 64 << 10
 
 
 def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:
-    """Yield the messages with seq in [first, last], with their `Info`. They must all still be on
-    this replica, not only in the archive."""
+    """Yield a context's stored messages with seq in [first, last], from the database and from
+    memory. The range must not include messages that are now only in the Postgres archive."""
     tail_from = context.tail_from
     stored_last = min(last, tail_from - 1)
     while first <= stored_last:
@@ -63,8 +63,8 @@ def patched_rows(
     last: int = SEQ_MASK,
     after_revision: int = 0,
 ) -> Mapping[int, PatchedRow]:
-    """Return the metadata patches of the messages in [first, last] that are newer than
-    `after_revision`, by seq."""
+    """Return, by seq, the later edits to the metadata of the messages in [first, last]. Edits with
+    a revision number up to `after_revision` are left out."""
     stored = replica.store.patched_rows(context.ordinal, first, last, after_revision)
     pending = replica.machine.changes.patched.get(context.ordinal, {})
     return stored | {

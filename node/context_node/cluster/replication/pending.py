@@ -1,21 +1,19 @@
-"""What waits in a replica: writes, reads, and messages to other members.
+"""Tracks a replica's unfinished work: writes, reads, and Raft messages that may not be sent yet.
 
-A write waits until its entry is applied here, or another entry in its place. When a leader steps
-down, its writes keep waiting for a while. The next leader has every entry that a majority has, so
-most of them are still committed, and applying them here completes them normally.
-
-Only the entry with the same index and term completes a write with a result (P4, P13).
+A write waits until its log index is applied. It gets a result only if the entry there has the term
+in which it was proposed (P4, P13). When a leader steps down, its writes keep waiting for a while,
+because the next leader commits most of them.
 
 A read is linearizable: it waits until this replica has applied everything that was acknowledged
-before the read (H5). It needs a read index from the group's leader. Reads of one turn share a
-request. Its response may arrive before this replica knows that the entries up to the index are
-committed. Requests and responses can be lost with connections and leaders, so a request is repeated
-after a while, and a read that waits too long is refused.
+before the read (H5). For that, the replica asks the leader for its commit index (ReadIndex), once
+for all reads of an event loop iteration. A lost request is repeated, and a read that waits too long
+is refused.
 
-A message to another member may wait for the disk, and an announced snapshot waits until it is
-fetched.
+Some Raft messages wait for an fsync. An offer of a snapshot is repeated until the follower fetches
+it.
 
-Invariant: every future is completed, that of a write if necessary with `outcome_unknown`.
+Invariant: every waiting request gets a result or an error. For a write, that may be
+`outcome_unknown`.
 """
 
 import asyncio
@@ -28,8 +26,8 @@ from context_node.state.api.results import CommandResult
 from context_node.state.shard.commands import Command
 
 STEP_DOWN_WAIT_ELECTIONS = 3
-"""Election timeouts that a write waits for its entry after its leader stepped down. By then there
-is a new leader, unless no majority is left or its votes are split repeatedly."""
+"""Number of election timeouts for which a write keeps waiting to be committed after its leader has
+stepped down. That is normally enough for a new leader to be elected and commit it."""
 
 RETRY_TICKS = 10
 """Ticks after which an unanswered ReadIndex request is repeated with a new id, because a new leader
@@ -48,8 +46,8 @@ announcement may be lost, and Raft itself would wait forever."""
 
 @dataclass(slots=True)
 class Proposal:
-    """A proposed command: its term, its size in the log, and the future for its result. `since`:
-    the tick at which its leader stepped down."""
+    """A write that was proposed to Raft and waits for its result. `size` is its bytes in the log.
+    `since` is the tick at which this replica stopped being the leader, or None while it leads."""
 
     term: int
     command: Command
@@ -59,8 +57,8 @@ class Proposal:
 
 
 class Proposals:
-    """Pending writes by log index. `queued_bytes` counts those proposed in the current
-    leadership."""
+    """The writes that a replica has proposed and not yet applied, by log index. `queued_bytes` is
+    the size of those proposed since it last became the leader."""
 
     def __init__(self) -> None:
         self.queued_bytes = 0
@@ -71,8 +69,8 @@ class Proposals:
         return len(self._waiting)
 
     def add(self, index: int, proposal: Proposal) -> None:
-        """Add a command that a leader appended to its log. An older write at the same index was
-        proposed in an earlier term, and its entry has been truncated."""
+        """Register a write that the leader has appended to its log at `index`. If a write from an
+        earlier term still waits for that index, the older write fails with `outcome_unknown`."""
         if (replaced := self._waiting.get(index)) is not None:
             _give_up(replaced)
         self._waiting[index] = proposal
@@ -132,7 +130,8 @@ def outcome_unknown() -> OutcomeUnknown:
 
 @dataclass(slots=True)
 class Reader:
-    """A waiting read. `since`: the tick at which it arrived."""
+    """A read that waits until its replica is known to be up to date. `since` is the Raft tick at
+    which the read arrived."""
 
     future: "asyncio.Future[None]"
     since: int
@@ -175,7 +174,8 @@ class PendingReads:
         # Otherwise there is no leader to ask. The next tick tries again.
 
     def serve(self, states: Sequence[ReadState], applied: int) -> None:
-        """Process Raft's responses. Reads continue once their index is applied."""
+        """Handle the leader's responses to ReadIndex requests, each of which names a log index that
+        some reads must wait for. Reads whose index is at most `applied` resume at once."""
         for index, context in states:
             for reader in self._asked.pop(context, (0, []))[1]:
                 self._ahead.append((index, reader))
@@ -194,8 +194,9 @@ class PendingReads:
         self._ahead = waiting
 
     def tick(self, tick: int, *, is_applying: bool) -> None:
-        """Repeat ReadIndex requests that may be lost, and refuse reads that have waited too long.
-        While `is_applying` is true, reads that already have their index do not time out."""
+        """Repeat unanswered ReadIndex requests, and refuse reads that have waited too long.
+        `is_applying` means that the replica is working through committed entries; reads that wait
+        only for that work do not time out."""
         if not self:
             return
         for context, (asked, readers) in list(self._asked.items()):
@@ -218,8 +219,8 @@ class PendingReads:
 
 
 class HeldMessages:
-    """Raft messages that may be sent only once their log record and all earlier records are durable
-    (P1, P2). A record is identified by the number of its `Ready`."""
+    """Holds back Raft messages, such as votes, until the log writes that they depend on are durable
+    (P1, P2). Log writes are identified by their sequence numbers from raft-rs."""
 
     def __init__(self) -> None:
         self._newest_record = 0
@@ -229,14 +230,16 @@ class HeldMessages:
         return bool(self._held)
 
     def note_record(self, number: int) -> None:
-        """Record `number` has been handed to the log writer."""
+        """Remember the sequence number of the replica's newest log write, which later Raft messages
+        may have to wait for."""
         self._newest_record = number
 
     def hold(
         self, messages: list[OutgoingMessage], record: int, persisted: int
     ) -> list[OutgoingMessage]:
-        """Hold `messages` until log record `record` is durable, or until all records so far are if
-        it is 0. If `persisted` shows that this is already so, return the messages for sending."""
+        """Hold back Raft `messages` until the log write with the number `record` is durable; 0
+        means the newest write so far. `persisted` is the number of the newest durable write.
+        Returns the messages if they can be sent at once, and otherwise an empty list."""
         number = record or self._newest_record
         if number <= persisted:
             return messages
@@ -263,17 +266,19 @@ class SnapshotAnnouncements:
         return bool(self._ticks)
 
     def note(self, members: Iterable[int], tick: int) -> None:
-        """A snapshot was announced to these members."""
+        """Record that these followers were offered a snapshot at `tick`, which starts the timeout
+        for fetching it."""
         for member in members:
             self._ticks[member] = tick
 
     def note_request(self, tick: int) -> None:
-        """Restart the timeouts because a snapshot chunk was requested. The request does not name
-        its follower, so all get more time."""
+        """Give the followers more time to fetch their snapshot, because one of them has requested a
+        chunk. The request does not say which, so all their timeouts restart."""
         self.note(tuple(self._ticks), tick)
 
     def retry(self, tick: int) -> bool:
-        """Let Raft repeat the announcements that are overdue. Returns whether there were any."""
+        """Make Raft offer the snapshot again to followers that have not fetched it in time. Returns
+        whether there were any."""
         if not self._group.is_leader:
             self._ticks.clear()
             return False
@@ -291,7 +296,8 @@ def _give_up(proposal: Proposal) -> None:
 
 
 def _is_in_time(reader: Reader, tick: int, reason: str) -> bool:
-    """Whether a read may keep waiting. If not, refuse it."""
+    """Return True if a waiting read has not timed out yet. Otherwise fail the read with `reason`,
+    and return False."""
     if tick - reader.since < WAIT_TICKS_MAX:
         return True
     if not reader.future.done():
@@ -305,22 +311,27 @@ class ApplyPace:
     small appends to other shards are applied."""
 
     PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
-    """Lengths of the normal pause and of the pause after a large window, which gives waiting
-    requests the several event loop iterations that they need."""
+    """Seconds for which a node stops applying log entries after an expensive one, so that waiting
+    requests can run. The long pause follows work on a large window or on many messages."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
-        """The shard that caused the current pause; None outside a pause."""
+        """The shard whose expensive log entry has made the node pause applying entries; None if
+        there is no pause."""
         self.on_pause: Callable[[], None] = lambda: None
-        """Called at the end of each pause, to free memory."""
+        """A callback that frees memory at the end of the pause that follows each expensive log
+        entry."""
         self.copying = asyncio.Lock()
-        """Allows only one copy of a long window at a time, because each takes much memory."""
+        """Held while a thread works on a copy of a large context. Each copy takes much memory, so a
+        node makes only one at a time."""
         self.proposing = asyncio.Lock()
-        """Held from the proposal of a command for a long window until it is applied."""
+        """Lets a node propose only one slow command at a time, such as the compaction of a large
+        window. It is held until the command is applied."""
         self._loop = loop
 
     def pause(self, shard: int, *, is_long: bool) -> None:
-        """Start a pause, because this shard has applied an expensive entry."""
+        """Pause applying log entries for a moment, so that requests can run after `shard` has
+        applied an expensive entry."""
         if self.pauses_after is None:
             self._loop.call_later(self.LONG_PAUSE_S if is_long else self.PAUSE_S, self._end)
         self.pauses_after = shard

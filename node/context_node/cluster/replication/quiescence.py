@@ -22,8 +22,8 @@ from context_node.raft import Status
 
 
 class QuiesceNotice(msgspec.Struct, frozen=True, array_like=True):
-    """A leader's announcement that its group is quiesced. A member with a different state must stay
-    awake."""
+    """A leader's message that its shard is idle and that it stops sending heartbeats. A follower
+    stops its election timer only if its own leader, term and log match the message."""
 
     shard: int
     leader: int
@@ -32,8 +32,8 @@ class QuiesceNotice(msgspec.Struct, frozen=True, array_like=True):
 
 
 def quiesce_notice(replica: Replica) -> QuiesceNotice | None:
-    """The announcement to the members if this replica leads a group that may quiesce now, otherwise
-    None."""
+    """If this replica leads an idle shard that can stop its heartbeats now, return the message that
+    tells its followers so. Otherwise return None."""
     if not replica.leads or not replica.is_idle or replica.ticks < replica.awake_until:
         return None
     status = replica.group.status()
@@ -62,14 +62,15 @@ def _is_settled(status: Status) -> bool:
 
 
 def agrees(replica: Replica, notice: QuiesceNotice) -> bool:
-    """Whether a follower of the notice's leader may quiesce with it."""
+    """Whether a follower may stop its election timer, as its idle leader's `notice` asks. The
+    follower must be idle too, and have applied exactly the entries that the leader has
+    committed."""
     group = replica.group
     return replica.is_idle and group.applied_index == group.last_index == notice.commit
 
 
 class Watch:
-    """Detects silent nodes. `silence_ticks`: ticks without a frame after which a node counts as
-    silent."""
+    """Detects nodes from which no message has arrived for `silence_ticks` Raft ticks."""
 
     def __init__(self, silence_ticks: int) -> None:
         self._silence_ticks = silence_ticks
@@ -92,8 +93,8 @@ class Watch:
 
 
 def watchers(replicas: Iterable[Replica]) -> list[int]:
-    """Return the nodes that need this node's liveness heartbeats, because they are in a quiesced
-    group that it leads."""
+    """Return the nodes that have replicas of the idle shards that this node leads. Idle shards send
+    no Raft heartbeats, so these nodes need a separate sign of life."""
     led = (replica for replica in replicas if replica.is_quiesced and replica.leads)
     return sorted({host_node(member) for replica in led for member in replica.members.members})
 

@@ -106,7 +106,8 @@ logger = logging.getLogger("contextstore.node")
 TOO_MANY_WRITES = "Too many writes are pending in this shard; try again shortly."
 
 DEFER_S = 0.002
-"""Delay before a replica tries again to apply an entry that had to wait."""
+"""Delay before a replica tries again to apply a committed entry that it had to put off, for example
+because its database was busy."""
 
 LOADED_BYTES_MAX = 1 << 20
 """Bytes of stored messages that a replica may read while applying entries before it pauses for
@@ -131,7 +132,7 @@ class ReplicaOptions:
     queued_bytes_max: int = 8 << 20
     """Maximum size of the pending writes of one shard."""
     revision: int = NEWEST
-    """The newest revision of commands that this node understands."""
+    """The newest version of log commands that this node's release supports."""
     election_ticks: int = 10
     """Ticks without a leader after which a member starts an election."""
     heartbeat_ticks: int = 2
@@ -140,16 +141,16 @@ class ReplicaOptions:
 
 
 class Replica:
-    """One replica of one shard.
+    """This node's copy of one shard: its Raft group, state machine, database and pending requests.
 
-    - `on_work`: the group has work for the engine.
-    - `on_event`: a context has changed.
-    - `on_storage_error`: see `Flusher`.
-    - `on_compared`: a `Compare` entry with this mark was applied, and it is the entry at
-      `applied_index`.
-    - `level`: the feature level. Commands of a later revision may not be proposed.
-    - `pace`: shared by the replicas of a node. Without it there are no pauses.
-    - `space`: that of the node's disk. Without it, new data has no limit.
+    - `on_work`: called when the Raft group has work for the main loop.
+    - `on_event`: called when a context has changed.
+    - `on_storage_error`: called when the database cannot be written for a request.
+    - `on_compared`: called right after a log entry that asks all replicas to hash their state, with
+      the id of that comparison.
+    - `level`: returns the newest version of commands that may be proposed in this cluster.
+    - `pace`: if given, inserts pauses after expensive entries. A node's replicas share it.
+    - `space`: if given, tracks the free disk space, so that writes that do not fit are refused.
     """
 
     def __init__(
@@ -185,7 +186,8 @@ class Replica:
         self.write_error: str | None = None
         """Why the replica refuses writes, as a sentence for clients; None while it accepts them."""
         self.has_diverged = False
-        """Whether its state differs from that of the other replicas."""
+        """Whether a comparison of hashes has shown that this replica's state differs from the
+        shard's other replicas."""
         self.is_behind = False
         """Whether new writes are refused because the disk cannot keep up with the log."""
         self.room = DiskRoom(space or DiskSpace(0))
@@ -202,7 +204,8 @@ class Replica:
         self._loop = loop
         self._pace = pace
         self._loaded_bytes = 0
-        """Size of the messages that were read for windows since `apply` began."""
+        """Bytes of messages read from the database while applying the current batch of log entries.
+        Above a limit, the replica pauses for other work."""
         self._appended = 0
         """Number of messages appended in the current call of `apply`."""
         self._on_work = on_work
@@ -211,27 +214,31 @@ class Replica:
         self._proposals = Proposals()
         self.reads = PendingReads(group)
         self._compared: str | None = None
-        """The id of the replica comparison (`Compare`) that was just applied."""
+        """If the log entry just applied asks all replicas to hash and compare their state, the id
+        of that comparison; otherwise None."""
         self.deferred: Sequence[CommittedEntry] = ()
-        """Committed entries that are not applied yet. They wait for a busy database, for the end of
-        a pause (`ApplyPace`), for a command that runs in a thread, or for a batch to fill."""
+        """Committed log entries that the replica has put off applying, for example because its
+        database is busy or an earlier command is still running in a thread."""
         self.is_batch_due = False
         """Whether a follower should now apply the small entries that it has been collecting."""
         self._waiting: Command | None = None
-        """The decoded command of the first entry in `deferred`, if it had to wait."""
+        """The next command to apply, if it had to be put off. It is kept so that each retry need
+        not decode it again."""
         self._applying: asyncio.Task[tuple[Machine, CommandOutcome] | None] | None = None
         """The task that applies a slow command to a copy of the state machine, in a thread."""
         self.ticks = 0
-        """Ticks that this replica has received."""
+        """Number of Raft timer ticks so far. The replica measures its timeouts in them."""
         self.announced = SnapshotAnnouncements(group)
         self.held = HeldMessages()
         self.is_installing = False
-        """Whether a snapshot is about to replace this replica. Its group is no longer driven
+        """Whether a snapshot is about to replace this replica, which takes no part in Raft until
         then."""
         self.is_quiesced = False
-        """Whether the group is idle and gets no ticks (`quiescence`)."""
+        """Whether the shard is idle and has stopped its Raft timers and heartbeats, to save CPU
+        time."""
         self.awake_until = 0
-        """The tick before which a leader does not quiesce, because a member needs heartbeats."""
+        """The Raft tick until which a leader keeps sending heartbeats even if its shard is idle,
+        because a follower still needs them."""
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -313,9 +320,9 @@ class Replica:
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
 
     def rules_in_force(self, rules: Rules) -> Rules:
-        """Return `rules` limited to the newest revision of the compaction rules that every member
-        supports. This is for proposals and reads. A log entry is always applied with the revision
-        that it names."""
+        """Return `rules` with the version of the compaction algorithm lowered to one that every
+        node supports, which matters during a rolling upgrade. Use this for new commands and for
+        reads. An entry already in the log is applied with the version that it names."""
         # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
         revision = max(OLDEST_REVISION, self.level())
         if rules.compaction_revision <= revision:
@@ -323,12 +330,13 @@ class Replica:
         return msgspec.structs.replace(rules, compaction_revision=revision)
 
     def plan(self, context: Context, rules: Rules) -> Plan:
-        """Return the plan by which this node's next command would compact the context's window."""
+        """Return the compaction settings, such as the token budget and policy, that a write through
+        this node would now use for the context's window."""
         return self.machine.live_plan(context, self.rules_in_force(rules))
 
     def _not_leader(self) -> Unavailable:
-        """The error of a replica that does not lead. If the group has other members, the caller
-        may ask another node at once."""
+        """Build the error for a write that reached a replica that is not the leader. If the shard
+        has other replicas, the error lets the caller try another node at once."""
         if not self.has_peers:
             return Unavailable(NOT_LED, retry_after_s=1)
         leader = self.group.leader_id
@@ -344,14 +352,13 @@ class Replica:
         members yet."""
 
     async def read_barrier(self) -> None:
-        """Wait until this replica has applied everything that was acknowledged before the call
-        (H5).
-
-        A leader that is the only voter always has: it applies each entry in the turn that commits
-        it. Others request a read index, which the reads of one turn share.
-        """
+        """Wait until this replica has applied every write that was acknowledged before the call, so
+        that a following read is linearizable (H5)."""
         if self.failure is not None:
             raise Unavailable(self.failure)
+        # A leader that is the only voter has applied every write that it has acknowledged. Any
+        # other replica needs a ReadIndex request, which the reads of one event loop iteration
+        # share.
         if self.is_only_voter and self.group.is_leader:
             return
         if self.is_partitioned:
@@ -422,9 +429,9 @@ class Replica:
             self.flusher.note_changes(now)
 
     def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:
-        """Whether a follower may put off these entries until its next tick, because no request
-        waits for them. Only small appends qualify, so that local reads never show erased data
-        (H8)."""
+        """Whether a follower may put off applying these entries until its next tick, in order to
+        apply many at once. This is allowed only for small appends that no request waits for. An
+        erasure, for example, must take effect at once (H8)."""
         is_awaited = self.group.is_leader or self.awaits_commits or self.reads or self._waiting
         return (
             not (is_awaited or self.is_batch_due)
@@ -476,8 +483,10 @@ class Replica:
         return True
 
     def _report_erasures_and_usage(self, first_event: int, first_charge: int) -> None:
-        """Log the pending audit events and count the pending token usage, from these positions on.
-        Only the proposer calls this, so that each is reported once in the cluster."""
+        """Log the erasures and count the token usage of the command that was just applied. The
+        arguments are the indexes at which its records begin in the state machine's lists of
+        changes. Only the replica that proposed the command calls this, so that nothing is reported
+        twice."""
         changes = self.machine.changes
         if self.shard != SYSTEM_SHARD:
             for erasure in changes.audit[first_event:]:
@@ -507,8 +516,9 @@ class Replica:
         return not (self.flusher.lock.locked() or self.flusher.steps())
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
-        """Whether a command cannot be applied yet. If it would block the event loop for long, this
-        starts the work in the background."""
+        """Whether a committed command must be put off, because the database is busy or the node is
+        pausing to let requests run. For a slow command, this starts the work in the background and
+        returns True until that is done."""
         if self._pace is not None:
             after = self._pace.pauses_after
             is_small = type(command) is AppendMessages and len(command.messages) <= APPENDED_MAX
@@ -552,8 +562,8 @@ class Replica:
             return None
 
     def _decode(self, data: bytes) -> Command:
-        """Decode the command of an entry. Raises `NewerRevision` for one that this version does not
-        know: it must be neither skipped nor guessed."""
+        """Decode a log entry's command. Raises `NewerRevision` if the command needs a newer
+        release, because skipping it would make this replica differ from the others."""
         try:
             command = decode_command(data)
         except msgspec.ValidationError as error:
@@ -569,7 +579,8 @@ class Replica:
         return command
 
     def note_backlog(self, is_behind: bool) -> None:
-        """Refuse new writes while the node's log is too long (S2)."""
+        """Set whether the disk has fallen behind the incoming writes. While it has, this replica
+        refuses new writes (S2)."""
         self.is_behind = is_behind
 
     def owed_bytes(self) -> int:
@@ -582,8 +593,9 @@ class Replica:
         return self.room.owed_bytes(unstored) + max(0, only_in_wal)
 
     def refuse_writes(self, reason: str) -> None:
-        """Refuse writes that this node could not keep. Pending writes have an unknown outcome
-        (P10). Applied state can still be read."""
+        """Refuse all new writes with the message `reason`, for example because the disk is full.
+        Pending writes fail with an unknown outcome (P10). Data that is already applied stays
+        readable."""
         self.write_error = reason
         self.is_partitioned = True
         self._proposals.give_up()
@@ -644,8 +656,8 @@ class Replica:
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether this replica leads and has applied its whole log, as it must before it serves
-        alone."""
+        """Whether this replica is the leader and has applied its whole log. A shard's only replica
+        must reach this state before it serves requests."""
         return self.leads and self.applied_index == self.group.last_index
 
     @property
@@ -656,13 +668,14 @@ class Replica:
 
     @property
     def has_requests(self) -> bool:
-        """Whether writes or reads are pending. They need ticks, at least for their timeout."""
+        """Whether any write or read is waiting in this replica."""
         return bool(self._proposals or self.reads)
 
     @property
     def awaits_commits(self) -> bool:
-        """Whether a follower must learn of commits at once: for a stream, for writes that it
-        proposed as the leader, or because the whole node depends on the system group."""
+        """Whether this follower needs to learn of each commit without delay. It does if clients
+        stream from it, if writes from its time as the leader still wait, or if it holds the
+        cluster-wide state."""
         return bool(self.followed or self._proposals) or self.shard == SYSTEM_SHARD
 
     @property
@@ -672,7 +685,8 @@ class Replica:
 
     @property
     def queued_bytes(self) -> int:
-        """Size of the pending writes that were proposed in the current leadership."""
+        """Bytes of the writes that this replica has proposed since it last became the leader, and
+        has not applied yet."""
         return self._proposals.queued_bytes
 
     # --- loading ------------------------------------------------------------------------------

@@ -1,11 +1,11 @@
-"""The log, the engine and the replicas of one data directory.
+"""Manages the life cycle of a node's replicas: opens them at startup, creates empty ones, replaces
+them with snapshots, and removes them.
 
-Replicas are recovered at a start, created empty, replaced by a snapshot, or removed. One row of the
-log switches a replica to another generation of its state. A replica that is replaced or reopened
-keeps its vote (I2).
+A row in the log database names each replica's database file, so switching to a snapshot is atomic.
+A replica that is replaced or reopened keeps its Raft vote (I2).
 
-A replica whose files are too corrupt to open is in quarantine: it does not run, so it never votes
-again (P14). Its shard replaces it by a replica with a new id, and only then are its files removed.
+A replica whose files are too corrupt to open is *quarantined*: it does not run, so it never votes
+again (P14). Its files are removed only after the shard has replaced it with a new replica.
 """
 
 import asyncio
@@ -41,7 +41,8 @@ FIRST_NODE = 1
 
 
 class ReplicaStore:
-    """The replicas of a node, with their log and engine.
+    """Owns a node's replicas, their shared Raft log (`log`), and the loop that runs them
+    (`engine`).
 
     `log` and `engine` are None while the node starts, restarts its storage or is stopped.
     """
@@ -60,10 +61,13 @@ class ReplicaStore:
         on_purge: Callable[[int], None],
         level: Callable[[], int],
     ) -> None:
-        """- `worker`: runs all disk work except the commits of the log.
-        - `on_event`, `on_compared`: see `Replica`.
-        - `on_purge`: called with a shard that may have a purged context which no event reports.
-        - `level`: returns the cluster's feature level.
+        """Prepare to manage the replicas in `directory`, without opening any file yet.
+
+        - `worker`: runs all disk work except the commits of the log.
+        - `on_event`, `on_compared`: passed on to each `Replica`.
+        - `on_purge`: called with a shard whose replica is removed, replaced or restarted, because
+          the log may still hold text of purged contexts that must be wiped.
+        - `level`: returns the newest version of log commands that the cluster may use.
         """
         self.directory = directory
         self.shards = ShardDirectory(shards)
@@ -92,7 +96,8 @@ class ReplicaStore:
         return max((replica.machine.clock_ms for replica in self.shards.all()), default=0)
 
     def open_log(self, now_ms: int) -> LogStore:
-        """Open the log, or create one with a new identity."""
+        """Open the node's Raft log. If there is none, create it with random ids for the data
+        directory and the cluster."""
         identity = LogIdentity(self._random_bytes(16).hex(), self._random_bytes(16).hex(), now_ms)
         self.log = self.directory.open_log(identity)
         return self.log
@@ -106,8 +111,8 @@ class ReplicaStore:
         return self.open_log(now_ms)
 
     def bootstrap(self, log: LogStore) -> dict[int, RecoveredShard]:
-        """Create all groups of a new cluster, with this node as the only voter. Takes effect with
-        the commit at the end."""
+        """Create all shards of a new cluster, with this node as their only voter. One commit of the
+        log records them all, so a crash leaves either all or none."""
         made: dict[int, RecoveredShard] = {}
         for shard in [*range(self.shards.count), SYSTEM_SHARD]:
             replica_id = replica_id_on(FIRST_NODE, self._random_bytes(5))
@@ -126,8 +131,8 @@ class ReplicaStore:
         return made
 
     def check(self, log: LogStore, recovered: dict[int, RecoveredShard]) -> None:
-        """Check that the data fits this node. Raises `StorageFailed` for another number of shards,
-        which can never change."""
+        """Raise `StorageFailed` if the data on disk has a different number of shards than this node
+        is configured for. That number can never change."""
         count = log.notes.shards
         if recovered and count != self.shards.count:
             what = (
@@ -137,8 +142,9 @@ class ReplicaStore:
             raise StorageFailed(self.directory.path, "start", what)
 
     def remove_leftovers(self, recovered: dict[int, RecoveredShard]) -> None:
-        """Remove the state files that the log does not refer to. After a corrupt log they are
-        quarantined instead, because they may be the last copy."""
+        """Delete the shard databases that the Raft log does not refer to, such as leftovers of a
+        crash. If the log was lost to corruption, they are kept unused instead, because they may be
+        the last copy."""
         directory = self.directory
         kept = [directory.state_path(shard, found.generation) for shard, found in recovered.items()]
         self.quarantined = {}
@@ -153,8 +159,9 @@ class ReplicaStore:
     def open(
         self, engine: Engine, recovered: dict[int, RecoveredShard], *, is_replicated: bool
     ) -> None:
-        """Open the replicas that the log names and add them to `engine`. Raises `StorageError`. If
-        other nodes have the data too, a corrupt state database is only put in quarantine."""
+        """Open the replicas found in the Raft log, and start running them in `engine`. Raises
+        `StorageError`. With `is_replicated`, a replica with a corrupt database is set aside
+        instead, because other nodes have its data."""
         self.engine = engine
         for shard, found in recovered.items():
             try:
@@ -164,8 +171,8 @@ class ReplicaStore:
                     raise
 
     def close(self, is_clean: Callable[[], bool] = lambda: False) -> None:
-        """Close all files. `is_clean` is called last; it returns whether no file holds bytes of a
-        purged context."""
+        """Close the Raft log and all databases. If `is_clean` then says that no file holds remains
+        of a purged context, this is recorded, so that the next start need not wipe them."""
         engine, log = self.engine, self.log
         if engine is not None:
             engine.close()
@@ -186,7 +193,8 @@ class ReplicaStore:
     # --- state --------------------------------------------------------------------------------
 
     def running_engine(self) -> Engine:
-        """The engine. Raises `Unavailable` if it is missing or has failed."""
+        """Return the loop that runs this node's Raft groups. Raises `Unavailable` if it has not
+        started or has failed."""
         if self.engine is None or self.engine.is_failed:
             raise Unavailable("The node is not ready; try again shortly.", retry_after_s=1)
         return self.engine
@@ -198,8 +206,8 @@ class ReplicaStore:
             await self.engine.writer.next_batch(timeout_s)
 
     def fail(self, error: StorageError) -> None:
-        """Stop the engine because a state database cannot be written. The log has the missing
-        changes, but memory would grow without limit."""
+        """Stop accepting writes because a replica's database cannot be written. No data is lost,
+        since the Raft log has it, but unwritten changes would otherwise pile up in memory."""
         if self.engine is not None:
             self.engine.fail(error)
 
@@ -210,7 +218,8 @@ class ReplicaStore:
 
     @property
     def has_slow_disk(self) -> bool:
-        """Whether commits of the log take too long. A commit that failed is not slow."""
+        """Whether writes to the Raft log take too long. False once the log has failed
+        altogether."""
         return (
             self.engine is not None
             and not self.engine.is_failed
@@ -232,8 +241,9 @@ class ReplicaStore:
     # --- creating and removing replicas -------------------------------------------------------
 
     def _open_replica(self, shard: int, found: RecoveredShard, engine: Engine) -> Replica:
-        """Add a replica to the engine. Raises `StorageError`; if its database is corrupt, it is in
-        quarantine then."""
+        """Open a replica's database and start running the replica. Raises `StorageError`. A corrupt
+        database is also added to `quarantined`, where it stays unused until the replica is
+        replaced."""
         store = None
         try:
             store = self.directory.open_state(shard, found)
@@ -331,7 +341,8 @@ class ReplicaStore:
             remove_database(replica.store.path, self.directory.disk)
 
     async def drop_quarantined(self, shard: int) -> None:
-        """Remove the files of a replica in quarantine, which is no longer a member of its shard."""
+        """Delete the files of a corrupt replica that was set aside. Call this once the replica is
+        no longer a member of its shard."""
         async with self._releasing:
             if shard not in self.quarantined:
                 return

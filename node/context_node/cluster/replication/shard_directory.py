@@ -56,13 +56,14 @@ class ShardDirectory:
 
     @property
     def last_backup(self) -> BackupRecord | None:
-        """The newest complete backup, as this node's replica of the system group has it."""
+        """The cluster's newest complete backup; None if there is none, or if this node has no
+        replica of the cluster-wide state."""
         system = self.held(SYSTEM_SHARD)
         return None if system is None else system.machine.cluster.last_backup
 
     def replicas(self) -> list[Replica]:
-        """The replicas of context shards, by shard. Raises `Unavailable` if the node is not
-        serving."""
+        """Return this node's replicas that hold contexts, sorted by shard number. Raises
+        `Unavailable` if the node is not serving."""
         if self.closed_reason is not None:
             raise Unavailable(self.closed_reason, retry_after_s=1)
         return [
@@ -70,5 +71,6 @@ class ShardDirectory:
         ]
 
     def all(self) -> list[Replica]:
-        """All replicas, including the system group's; none if the node is not serving."""
+        """Return all of this node's replicas, including the one for cluster-wide state; empty if
+        the node is not serving."""
         return list(self._replicas.values()) if self.closed_reason is None else []

@@ -5,7 +5,8 @@ from typing import Any
 from context_node.state.api.errors import Unavailable
 
 SYSTEM_SHARD = 65_535
-"""The group for cluster-wide state. Context shards count from 0."""
+"""The shard number of the *system group*, the Raft group that stores cluster-wide state such as the
+member list. The shards that hold contexts are numbered from 0."""
 
 
 NOT_LED = "This node does not lead that shard now; try again shortly."

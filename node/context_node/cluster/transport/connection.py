@@ -1,8 +1,9 @@
-"""One end of a connection between two nodes: the handshake, then frames in both directions.
+"""One end of a connection between two nodes. After an authenticating handshake, it carries
+messages, requests and responses in both directions, packed into frames.
 
-Invariants: frames are sent whole, and control items overtake waiting bulk items. Nothing is
-delivered before the handshake or after a bad frame. Every accepted request ends with a response or
-an error, which shows whether the peer may have read the request.
+Invariants: frames are sent whole, and urgent messages overtake queued bulk data. Nothing is
+delivered before the handshake or after an invalid frame. Every accepted request ends with a
+response, or with an error that says whether the peer may have read the request.
 """
 
 import asyncio
@@ -45,10 +46,11 @@ uvloop would read 8 MB from each socket at once."""
 
 
 class PeerConnection(asyncio.Protocol):
-    """One end of a connection.
+    """One end of an authenticated connection between two nodes.
 
-    `registry` contains the connection while its socket exists. `admit` is called once there is a
-    socket; it returns a reason to refuse it, or an empty string.
+    The connection adds itself to the set `registry` while its socket is open. When the socket
+    opens, it calls `admit`, which returns a reason to refuse the connection, or an empty string to
+    accept it.
     """
 
     def __init__(
@@ -74,7 +76,8 @@ class PeerConnection(asyncio.Protocol):
         self.is_silent = False
         """Whether the connection was closed because the peer sent nothing."""
         self.has_secret_mismatch = False
-        """Whether the handshake failed because the peer did not prove the secret."""
+        """Whether the handshake failed because the peer could not prove that it knows the cluster's
+        secret."""
         self.is_retired = False
         """Whether a newer connection has replaced this one, which closes once its requests are
         answered."""
@@ -120,7 +123,8 @@ class PeerConnection(asyncio.Protocol):
         number: int = 0,
         pending: PendingRequest | None = None,
     ) -> bool:
-        """Queue an item. Returns False if the connection is closed or the queue is full."""
+        """Queue a message, request or response for sending, with low priority if `bulk`. Returns
+        False if the connection is closed or the queue is full."""
         if (
             self.is_closed
             or self._writer is None
@@ -153,8 +157,8 @@ class PeerConnection(asyncio.Protocol):
             self._pending.pop(number, None)
 
     def respond(self, kind: Kind, number: int, payload: bytes) -> None:
-        """Respond to a request of the peer. Large responses go to the bulk lane. If the queue is
-        full, the response is dropped, and the request times out at the peer."""
+        """Send the response to the peer's request `number`, with low priority if it is large. If
+        the queue is full, the response is dropped, and the request times out at the peer."""
         if len(payload) > self._limits.frame_bytes_max:
             kind, payload = Kind.REJECTION, b"the response is larger than a frame"
         is_bulk = len(payload) >= WRITE_LOW_BYTES
@@ -264,7 +268,8 @@ class PeerConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _continue_handshake(self, data: bytes) -> bytes:
-        """Process handshake data. Returns the bytes after the handshake."""
+        """Feed received bytes to the handshake. If they complete it, return the bytes left over,
+        which belong to the first frames."""
         try:
             self._write(self._handshake.receive(data))
         except HandshakeRefused as refused:
@@ -360,9 +365,9 @@ class PeerConnection(asyncio.Protocol):
                 self._transport.abort()
 
     def abandon_dial(self, why: str) -> None:
-        """Give up a dial that has no socket yet; the event loop closes the socket. uvloop does not
-        call `connection_lost` then, even after `connection_made`, so `lost` is completed here."""
+        """Give up a connection attempt that has not completed. The event loop closes its socket."""
         self.close(why)
+        # uvloop does not call this for an abandoned attempt, even after `connection_made`.
         self.connection_lost(None)
 
     def _refuse_late(self) -> None:
@@ -370,8 +375,8 @@ class PeerConnection(asyncio.Protocol):
         self._refuse("the handshake took too long")
 
     def _refuse(self, why: str, response: bytes = b"") -> None:
-        """End a handshake and send `response`. The timer keeps running in case the peer does not
-        read it."""
+        """Fail the handshake and close the connection, after sending `response` if there is one. If
+        the peer does not read the response in time, the socket is aborted."""
         self._counters.handshakes_refused += 1
         logger.info(
             "handshake with %s refused: %s", self._name(), why, extra={"event": "handshake_refused"}

@@ -1,16 +1,16 @@
-"""Frames on a connection between two nodes, and the queues in which they wait.
+"""The wire format between two nodes, and the queues for outgoing data.
 
-A frame carries the small items of one turn of the event loop, or one large item. It is its length
-(u32, little-endian, of everything after the MAC), a MAC of 16 bytes, and the items in MessagePack:
-for each its kind, its number and its payload. The number joins a response to its request; other
-items have the number 0. The key of the MAC belongs to one direction of one connection, and the MAC
-covers an implicit frame counter: frames cannot be forged, repeated, dropped or reordered.
+An *item* is a message, request or response. A *frame* carries the small items of one event loop
+iteration, or one large item. It consists of the body's length (u32, little-endian), a MAC of 16
+bytes, and the body: a MessagePack list of (kind, number, payload). The number matches a response to
+its request, and is otherwise 0. Each direction of a connection has its own MAC key, and the MAC
+covers a frame counter, so frames cannot be forged, repeated, dropped or reordered.
 
-A very large bulk item takes several frames, so that no turn has to hash and copy all of it. Its
-payload comes as `PART` items, and the item itself follows the last one in the same frame.
+A very large item is split into `PART` items over several frames, so that hashing it does not block
+the event loop. The item's kind and number follow the last part, in the same frame.
 
-Invariants: a reader returns nothing after a bad frame or item. Items of a lane keep their order,
-and control items precede bulk items.
+Invariants: a reader returns nothing after an invalid frame or item. Urgent (control) items go
+before bulk items, and items of the same priority keep their order.
 """
 
 import asyncio
@@ -25,12 +25,13 @@ import msgspec
 
 HEADER_BYTES = 4 + 16
 CHARGE_BYTES_MIN = 512
-"""Minimum size that an item counts for in a queue, so that the number of small items is bounded
-too."""
+"""Minimum size with which a message counts towards the send queue's byte limit, so that the limit
+also bounds the number of tiny messages."""
 
 WRITE_HIGH_BYTES = 256 * 1024
-"""When the socket's buffer holds more than this, outgoing items stay queued, where urgent items can
-overtake bulk data. It is also the size at which a frame takes no more items."""
+"""While a socket's send buffer holds more than this, further messages stay in the connection's
+queue, where urgent ones can overtake bulk data. It also limits how many bytes of small messages are
+packed into one frame."""
 
 WRITE_LOW_BYTES = 64 * 1024
 
@@ -57,11 +58,12 @@ class PeerBusy(PeerRefused):
 
 
 BUSY = b"busy"
-"""The rejection that is raised as `PeerBusy`."""
+"""The payload with which a node rejects a request because it is handling too many. The caller
+raises it as `PeerBusy`."""
 
 
 class BadFrame(Exception):
-    """The received bytes are not the next frame of the peer."""
+    """A frame from another node is malformed, forged or out of order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,7 @@ class TransportLimits:
     frame_bytes_max: int = 64 << 20
     """Maximum size of a payload."""
     queue_bytes_max: int = 64 << 20
-    """Maximum size of the payloads that wait for one peer, in both lanes."""
+    """Maximum bytes queued for sending to one peer, urgent and bulk data together."""
     handshake_timeout_s: float = 5.0
     reconnect_min_s: float = 0.05
     reconnect_max_s: float = 1.0
@@ -81,10 +83,11 @@ class TransportLimits:
     silence_s: float = 5.0
     """Time without received bytes after which a side closes the connection."""
     frame_s: float = 30.0
-    """Time after which an incomplete frame closes the connection."""
+    """The connection is closed if a frame has begun to arrive and is still incomplete after this
+    many seconds."""
     requests_max: int = 8192
-    """Maximum number of requests that are handled at once for one connection. It is a last resort:
-    unlike admission control, it does not tell clients apart."""
+    """Maximum number of requests from one connection that are handled at once. Further ones are
+    rejected. This is only a safety net, because the limits for each client normally apply first."""
     handshakes_max: int = 256
     """Number of unfinished handshakes at which new connections are refused."""
 
@@ -101,7 +104,7 @@ class TransportLimits:
 
 @dataclass(slots=True)
 class TransportCounters:
-    """Counters since the start."""
+    """Counts the traffic and errors on this node's connections to other nodes, since its start."""
 
     items_in: int = 0
     items_out: int = 0
@@ -116,7 +119,7 @@ class TransportCounters:
 
 
 class Kind(IntEnum):
-    """What an item of a frame is."""
+    """The type of a message on a connection between nodes."""
 
     MESSAGE = 1
     REQUEST = 2
@@ -136,7 +139,8 @@ _items = msgspec.msgpack.Decoder(list[Item])
 
 
 class FrameMac:
-    """Computes the MACs of one direction, in the order of the frames."""
+    """Computes the authentication codes (MACs) of the frames in one direction of a connection. Each
+    covers a frame counter, so frames must be passed in order."""
 
     def __init__(self, key: bytes) -> None:
         self._keyed = blake2b(key=key, digest_size=16)
@@ -152,7 +156,7 @@ class FrameMac:
 
 
 class FrameWriter:
-    """Joins items into frames."""
+    """Packs outgoing messages into authenticated frames for the wire."""
 
     def __init__(self, key: bytes) -> None:
         self._mac = FrameMac(key)
@@ -164,7 +168,8 @@ class FrameWriter:
 
 
 class FrameReader:
-    """Splits a stream of bytes into the items of its frames."""
+    """Splits the bytes from a peer into frames, checks their authenticity, and decodes the messages
+    in them."""
 
     def __init__(self, key: bytes, payload_bytes_max: int) -> None:
         self._mac = FrameMac(key)
@@ -173,7 +178,8 @@ class FrameReader:
         self._length_max = payload_bytes_max + 2 * WRITE_HIGH_BYTES
         self._buffer = bytearray()
         self._wanted = HEADER_BYTES
-        """Size that the buffer needs for its first frame."""
+        """Number of bytes that must be buffered before the next frame, or its header, can be
+        parsed."""
         self._parts: list[bytes] = []
 
     @property
@@ -182,8 +188,8 @@ class FrameReader:
         return bool(self._buffer)
 
     def feed(self, data: bytes) -> Iterator[Item]:
-        """Yield the items of the frames that are complete with `data`. Raises `BadFrame` after the
-        good items."""
+        """Take newly received bytes, and yield the messages of every frame that is now complete.
+        Raises `BadFrame` at an invalid frame, after yielding the messages before it."""
         if self._buffer:
             self._buffer += data
             if len(self._buffer) < self._wanted:
@@ -251,8 +257,8 @@ Outgoing = tuple[Item, PendingRequest | None]
 
 
 class Lanes:
-    """A connection's two send queues: control items go before bulk data. They share one size
-    limit."""
+    """A connection's two send queues: one for urgent messages such as Raft heartbeats, which go
+    first, and one for bulk data. They share one size limit."""
 
     def __init__(self, bytes_max: int) -> None:
         self._control: deque[Outgoing] = deque()
@@ -271,8 +277,8 @@ class Lanes:
         return True
 
     def take(self) -> list[Outgoing]:
-        """Remove the items of the next frame: several control items, or one bulk item or a part
-        of it."""
+        """Dequeue and return what goes into the next frame. That is a batch of urgent messages if
+        any are waiting, and otherwise one bulk message or its next part."""
         taken: list[Outgoing] = []
         size = 0
         while self._control and size < WRITE_HIGH_BYTES:

@@ -65,7 +65,7 @@ class HandshakeRefused(Exception):
 
 
 class SecretMismatch(HandshakeRefused):
-    """The peer did not prove the secret."""
+    """The peer could not prove that it knows the cluster's shared secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +80,9 @@ class Session:
 
 
 class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """Each side's first handshake message. `expects` is the UUID of the data directory that the
-    dialer wants to reach. It is empty if any will do, and in the listener's hello."""
+    """The first handshake message of each side, with its identity and a nonce. The connecting side
+    may set `expects` to the UUID of the data directory that the other node must have; otherwise it
+    is empty."""
 
     cluster_id: _Name
     node: Annotated[int, msgspec.Meta(ge=0, lt=NODE_NUMBERS)]
@@ -92,7 +93,8 @@ class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 
 
 class _Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
-    """The dialer's confirmation. Its MAC is the proof."""
+    """The last handshake message, sent by the connecting node. It has no fields, because its MAC
+    alone proves that the node knows the cluster's secret."""
 
 
 class _Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
@@ -109,10 +111,11 @@ ROOT = b"ctxp root"
 
 
 class Handshake:
-    """One side of a handshake.
+    """One side of the handshake in which two nodes prove that they know the cluster's secret.
 
-    `roots` are the keys derived from the accepted secrets; a dialer has only one. `expects` is None
-    for a listener. For a dialer, it is the UUID of the data directory to reach, or empty for any.
+    `roots` has a key for each secret that this side accepts. The listening side passes None for
+    `expects`. The connecting side passes a single key, and in `expects` the UUID of the other
+    node's data directory, or an empty string to accept any node.
     """
 
     def __init__(
@@ -130,7 +133,8 @@ class Handshake:
         self.session: Session | None = None
 
     def start(self) -> bytes:
-        """Return the bytes to send before anything is received."""
+        """Return the bytes that open the handshake: a hello on the connecting side, and nothing on
+        the listening side."""
         return b"" if self._expects is None else self._say(self._hello(), b"ctxp dialer")
 
     def receive(self, data: bytes) -> bytes:
@@ -186,8 +190,8 @@ class Handshake:
         return HandshakeRefused(reason, self._say(_Refused(reason), self._label_out()))
 
     def _anonymous_rejection(self, reason: str) -> HandshakeRefused:
-        """Build the error that refuses an unauthenticated peer without telling it the reason. A
-        dialer sends no response at all."""
+        """Build the error that refuses an unauthenticated peer without revealing `reason` to it.
+        The listening side responds only "refused", and the connecting side sends nothing."""
         body = _encode(_Refused("refused"))
         return HandshakeRefused(
             reason, _header(body) + body + _NO_PROOF if self._expects is None else b""

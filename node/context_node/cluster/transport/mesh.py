@@ -65,7 +65,7 @@ class _Link:
     port: int
     store: str
     task: "asyncio.Task[None] | None" = None
-    """Dials the peer."""
+    """The task that connects to the peer, and reconnects whenever the connection is lost."""
     connection: PeerConnection | None = None
     """The newest established connection."""
     retired: PeerConnection | None = None
@@ -75,10 +75,12 @@ class _Link:
     outdated: "asyncio.Future[None]" = field(
         default_factory=lambda: asyncio.get_running_loop().create_future()
     )
-    """Done when the peer may know a newer secret than that of the connection."""
+    """Completed to request a new connection during a rotation of the cluster's secret, when the
+    peer may know a newer secret than the current connection uses."""
 
     def renew(self) -> None:
-        """Replace the connection by one with the newest secret."""
+        """Ask for the connection to this peer to be replaced by one that uses the newest cluster
+        secret."""
         if not self.outdated.done():
             self.outdated.set_result(None)
 
@@ -137,9 +139,9 @@ class Transport:
         return int(self._server.sockets[0].getsockname()[1])
 
     def connect(self, node: int, host: str, port: int, store: str) -> None:
-        """Keep one connection to a node until `forget`, with growing, jittered pauses between
-        dials. `store` is the data directory that the node must have, empty for any. May be
-        repeated; a new address or store closes the old connection."""
+        """Stay connected to a node until `forget`, reconnecting with backoff. `store` is the UUID
+        that the node's data directory must have, or empty for any. Calling this again with another
+        address or UUID replaces the connection."""
         link = self._links.get(node)
         if self._is_closing or (
             link is not None and (link.host, link.port, link.store) == (host, port, store)
@@ -210,8 +212,8 @@ class Transport:
     async def request_address(
         self, host: str, port: int, payload: bytes, timeout_s: float
     ) -> bytes:
-        """Send a request to an address, on a separate connection. `timeout_s` covers dial and
-        request. Raises as `request`."""
+        """Send a request to an address over a temporary connection, and return the response.
+        `timeout_s` includes connecting. Raises `PeerUnavailable`, `PeerLost` or `PeerRefused`."""
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
         try:
@@ -378,8 +380,9 @@ class Transport:
         return connection
 
     def _compare_secrets(self, connection: PeerConnection) -> None:
-        """Renew the outgoing connection to a peer if its incoming connection uses a different
-        secret, because the peer may have learned the newest one."""
+        """Reconnect to a peer if it has just connected to this node with a different cluster secret
+        than this node uses towards it. During a rotation, that is a sign that the peer has received
+        the new secret."""
         link = self._links.get(connection.peer.node) if connection.peer is not None else None
         if (
             link is not None
@@ -441,8 +444,8 @@ class Transport:
         asyncio.get_running_loop().call_exception_handler({"message": message, "exception": error})
 
     async def close(self) -> None:
-        """Close all connections and cancel the handlers of requests, which therefore must not call
-        this. Queued frames are not sent. May be repeated."""
+        """Close all connections, dropping unsent data, and cancel the running request handlers. A
+        handler must not call this, because it would cancel itself. Idempotent."""
         self._is_closing = True
         if self._server is not None:
             self._server.close()

@@ -1,1 +1,2 @@
-"""The state database of one replica."""
+"""A replica's *state database*: the SQLite file with its shard's contexts, messages, files and
+indexes."""

@@ -1,10 +1,11 @@
-"""The audit events in a state database.
+"""Stores and queries audit events, such as purges, in a shard's database.
 
-A group's own events are numbered from 1, in the order of the log. The newest is never deleted, so
-no number returns, and times never decrease from one number to the next.
+The shard's own events are numbered from 1, in the order of the Raft log. Numbers are never reused,
+and times never decrease from one number to the next.
 
-The events that a restore has brought have the numbers up to 0, in the order of their times. So they
-are deleted first, and no reader of the group's own records takes one for an erasure to repeat.
+Events restored from a backup get numbers up to 0, in the order of their times. So they are the
+first to be deleted, and code that follows the shard's own erasures does not mistake them for new
+ones.
 """
 
 from collections.abc import Iterable, Sequence
@@ -39,7 +40,8 @@ class NumberedEvent(NamedTuple):
 def add_events(
     connection: apsw.Connection, own: Sequence[AuditEvent], restored: Sequence[RestoreEvents]
 ) -> None:
-    """Store events, and delete the oldest ones above `EVENTS_MAX`."""
+    """Store a shard's new audit events (`own`) and those `restored` from a backup. If there are
+    more than `EVENTS_MAX`, the oldest are deleted."""
     for some in restored:
         connection.execute("DELETE FROM audit WHERE number<=?", (-some.total,))
         _put(connection, some.events, some.skipped + 1 - some.total)
@@ -66,8 +68,9 @@ def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
 def newest_first(
     wanted: AuditFilter, before: tuple[int, int], limit: int, numbers: range, *, is_in_order: bool
 ) -> Statement:
-    """Build the query for the matching audit events in the range `numbers` whose (time, number) is
-    below `before`. Pass `is_in_order` if times rise with numbers, which saves sorting."""
+    """Build the query for a page of audit events that match `wanted`, newest first. `before` is the
+    (time, event number) at which the previous page ended, and `numbers` limits the event numbers.
+    Pass `is_in_order` if times rise with the numbers, which saves sorting."""
     where = ["number>=?", "number<?", "(at, number)<(?, ?)", "at>=?", "substr(prefix, 1, ?)=?"]
     values: list[Any] = [numbers.start, numbers.stop, *before, wanted.since_ms]
     values += [len(wanted.prefix), wanted.prefix]

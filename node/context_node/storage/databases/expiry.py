@@ -25,8 +25,11 @@ def has_own_retention(store: StateStore) -> bool:
 
 
 def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) -> list[ContextRow]:
-    """Return up to `limit` contexts whose own retention period has ended. None expires until
-    `HOLD_MS` after `held_at_ms`, or until its retention period after it if that is shorter."""
+    """Return up to `limit` contexts that have expired under their own retention setting.
+
+    `held_at_ms` is the time of the last restore, outage or clock jump. After it, each context gets
+    a grace period of `HOLD_MS` or its retention period, whichever is shorter.
+    """
     where = "expires_at<=?1 AND ?2+min(expires_at-updated_at, ?3)<=?1 ORDER BY expires_at LIMIT ?4"
     rows = store.query(f"{CONTEXTS} WHERE {where}", (now_ms, held_at_ms, HOLD_MS, limit))
     return [ContextRow(*row) for row in rows]
@@ -35,15 +38,17 @@ def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) 
 def idle_contexts(
     store: StateStore, after: UpdatePosition, upto_ms: int, limit: int
 ) -> list[ContextRow]:
-    """The next contexts whose last write was at `upto_ms` or earlier, the longest idle first."""
+    """Return a page of the contexts that have not been written since `upto_ms`, the longest idle
+    first. `after` is where the previous page ended."""
     where = "updated_at BETWEEN ?1 AND ?3 AND (updated_at>?1 OR id<?2)"
     statement = f"{CONTEXTS} WHERE {where} ORDER BY updated_at, id DESC LIMIT ?4"
     return [ContextRow(*row) for row in store.query(statement, (*after, upto_ms, limit))]
 
 
 def next_keys(store: StateStore, first: int, limit: int) -> KeySlice | None:
-    """Describe the next batch of about `limit` idempotency keys, starting at the context with the
-    internal number `first`. A context's keys are never split. Returns None if there are no more."""
+    """Find the next batch of about `limit` idempotency keys to check for expiry; None if there are
+    no more. The batch begins at the context with the internal number `first`, and includes all keys
+    of each context in it."""
     ordinals = "SELECT ordinal FROM keys WHERE ordinal>=?1 ORDER BY ordinal LIMIT ?2"
     ((last, oldest_at_ms),) = store.query(
         "SELECT max(ordinal), min(at) FROM keys"

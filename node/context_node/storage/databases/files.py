@@ -1,11 +1,12 @@
-"""The files in a state database: contents in chunks, and the contexts that hold them.
+"""Stores the files attached to messages in a shard's database. A file is identified by the hash
+(digest) of its content, so contexts can share it.
 
-`file_holders` has a row for each file of each context. A content is in `file_chunks`, or in the
-object storage under the name in `file_objects`. `pending_file_deletions` has digests that may have
-lost their last holder: removing a content takes long, so a worker does it later (`sweep`).
+The table `file_holders` says which contexts use which files. The content is either in
+`file_chunks`, or in object storage under the name in `file_objects`. `pending_file_deletions` lists
+files that may have become unused. Deleting them is slow, so a worker does it later (`sweep`).
 
-Invariant: a file with a holder has all its chunks, or an object, unless it was restored from a
-backup that lacked it.
+Invariant: the content of a file in use is complete, unless it was restored from a backup that
+lacked it.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,13 +45,15 @@ decode_held = msgspec.msgpack.Decoder(HeldFile).decode
 
 
 class StoredFiles:
-    """Reads the files of one state database. `query` returns the rows of a statement."""
+    """Reads the files attached to messages from a shard's database. `query` runs an SQL statement
+    and returns its rows."""
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
 
     def held(self, ordinal: int) -> dict[bytes, HeldFile]:
-        """The files of a context, by digest."""
+        """Return the files attached to the context with the internal number `ordinal`, by the hash
+        of their content."""
         return {digest: decode_held(record) for digest, record in self._query(HELD, (ordinal,))}
 
     def chunk(self, digest: bytes, number: int) -> bytes | None:
@@ -83,12 +86,13 @@ class Swept(NamedTuple):
 
     has_more: bool
     objects: list[str]
-    """The names of objects that no replica needs any more."""
+    """The names of the files in object storage that are no longer used and can be deleted there."""
 
 
 def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
-    """Write changes to files, and release the files of the `purged` contexts. Returns the names of
-    the replaced objects in object storage."""
+    """Write the pending changes to attached files to the database, and detach the files of the
+    `purged` contexts. Returns the names of the objects in object storage that these changes have
+    made obsolete."""
     many, replaced = connection.executemany, []
     many(
         "INSERT OR IGNORE INTO file_chunks VALUES(?,?,?)",

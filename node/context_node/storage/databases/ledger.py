@@ -1,7 +1,7 @@
-"""The token usage in a state database: one row for each day, tenant, API key, model and purpose.
+"""Stores daily sums of token usage in a shard's database, by tenant, API key, model and purpose.
 
-Invariant: the rows depend on the order of the usage records, but not on how they are divided among
-flushes.
+Invariant: the same usage records in the same order give the same rows, however they are split into
+transactions. So all replicas agree.
 """
 
 from collections.abc import Sequence

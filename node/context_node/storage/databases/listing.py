@@ -45,8 +45,8 @@ Size = tuple[int, str, int, int]
 """A context's (internal number, id, number of messages, size in bytes)."""
 
 PREFIXES_MAX: Final = 100_000
-"""Number of cached prefix totals at which the cache is cleared. Otherwise the totals for deleted
-API keys would stay forever."""
+"""Maximum number of id prefixes whose storage totals are cached. At this number the cache is
+cleared, so that the prefixes of deleted API keys do not stay forever."""
 
 _SUM: Final = (
     "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
@@ -60,8 +60,8 @@ _SIZES: Final = (
 
 
 class _Scan(NamedTuple):
-    """The FROM clause of a list query, with the alias `c`, and its WHERE conditions with their
-    values."""
+    """The FROM and WHERE parts of an SQL query that lists contexts, with the values of its
+    parameters. The table in `source` has the alias `c`."""
 
     source: str
     conditions: list[str]
@@ -77,10 +77,13 @@ class Listings:
     def streams(
         self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
-        """Return sorted iterators, for the caller to merge, over the list positions of the matching
-        contexts after `after`. A context must have all index `terms`, and the prefix and a status
-        of `wanted`. Each iterator reads `batch` rows at first, so its later rows may reflect newer
-        writes."""
+        """Find the contexts that match a list request, starting after the cursor `after`. Returns
+        sorted iterators of (sort key, context id), which the caller merges.
+
+        `wanted` gives the id prefix, statuses and order. `terms` are the index keys of further
+        filters, such as metadata values, which must all match. The iterators query lazily, `batch`
+        rows at first, so later rows may reflect newer writes.
+        """
         if wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
             scans = [scan for scan in found if scan is not None]
@@ -124,8 +127,9 @@ class Listings:
     def _rarest(
         self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
     ) -> tuple[int, int]:
-        """Return the most selective index term, and its number of entries up to `limit`. Among
-        common terms, that is the one whose next `limit` entries reach back the farthest."""
+        """Choose the filter that matches the fewest contexts, whose index is the cheapest to scan.
+        `terms` has each filter's index key. Returns the chosen key and its number of matches,
+        capped at `limit`."""
         densities = []
         for term in terms:
             rows = [self._query(_DENSITY, (term, one, latest_ms, limit))[0] for one in statuses]
@@ -133,6 +137,8 @@ class Listings:
             if count < limit:
                 return term, count
             densities.append((min(oldest for count, oldest in rows if count), term))
+        # All terms reach the limit. The rarest is the one whose entries go back the farthest in
+        # time.
         return min(densities)[1], limit
 
     def _has_few(self, prefix: str) -> bool:
@@ -170,10 +176,12 @@ class PrefixTotals:
         self._query = query
         self._sums: dict[str, Totals] = {}
         self._lengths: set[int] = set()
-        """The distinct lengths of the cached prefixes."""
+        """The distinct lengths of the cached id prefixes. Cutting a context's id to each length
+        finds the prefixes that it counts towards."""
 
     def stored(self, prefixes: Sequence[str]) -> list[Totals]:
-        """The totals of the stored contexts whose ids begin with each prefix."""
+        """Return, for each id prefix, the number of contexts, messages and bytes that the database
+        holds under it."""
         if len(self._sums) >= PREFIXES_MAX:
             self._sums.clear()
         for prefix in prefixes:
@@ -203,7 +211,8 @@ class PrefixTotals:
         return growth
 
     def add(self, growth: Mapping[str, Totals]) -> None:
-        """Apply a result of `growth` to the cached totals, once its flush has succeeded."""
+        """Add the changes in `growth` to the cached totals of each id prefix. Call this once they
+        are committed to the database."""
         for prefix, change in growth.items():
             self._sums[prefix] += change
 
@@ -212,8 +221,9 @@ class PrefixTotals:
 
 
 def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
-    """Plan a scan of the index entries of `term`, for contexts that also have all other `terms`.
-    With `has_row`, it joins the table `contexts` to get all columns."""
+    """Build the query parts that list contexts through the index of one filter, and check the other
+    filters for each. `term` and `terms` are the filters' index keys. With `has_row`, the table
+    `contexts` is joined to get all columns."""
     others = [other for other in terms if other != term]
     source, entry = "listings AS c", "c"
     if has_row:
@@ -223,7 +233,8 @@ def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = 
 
 
 def _context_scan(statuses: Sequence[int], terms: Sequence[int]) -> _Scan:
-    """Plan a scan of the table `contexts`, filtered by status and by index terms."""
+    """Build the query parts that scan the table `contexts` for those with one of `statuses` that
+    match all filters. `terms` are the filters' index keys."""
     status = statuses if len(statuses) < len(STATUSES) else []
     conditions = ["c.status=?"] * len(status) + [_HAS_TERM] * len(terms)
     return _Scan("contexts AS c", conditions, [*status, *terms])

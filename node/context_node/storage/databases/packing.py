@@ -1,10 +1,10 @@
-"""The compact form in which a state database has messages.
+"""Compresses messages for storage in a shard's database.
 
     unpack(pack(body, info)) == (body, info)
 
-A message is one Zstandard frame (RFC 8878) of its own, so rows are read, trimmed and erased one by
-one. Versions of the library may compress differently, but the last `CHECKSUM_BYTES` of a frame
-depend on its content alone (section 3.1.1). Replicas compare those.
+Each message is a separate Zstandard frame (RFC 8878), so that it can be read or erased alone.
+Versions of the library may compress differently, so replicas are compared by the checksum at the
+end of each frame, which depends only on the content (section 3.1.1).
 """
 
 import threading
@@ -24,14 +24,16 @@ _SEPARATOR: Final = b"\0"
 
 
 def pack(body: bytes, info: bytes) -> bytes:
-    """Compress a message. `body` is JSON, so it has no zero byte."""
+    """Compress a message's JSON `body` together with `info`, the encoded facts that are stored
+    about it."""
     compressor = _codecs.thorough if len(body) <= SHORT_BYTES_MAX else _codecs.fast
+    # JSON contains no zero byte, so the first separator always marks the end of the body.
     return compressor.compress(_SEPARATOR.join((body, info)))
 
 
 def unpack(packed: bytes) -> tuple[bytes, bytes]:
-    """Decompress a message into its body and info. Raises `zstandard.ZstdError` if it is
-    damaged."""
+    """Decompress a stored message into its JSON body and the encoded facts that are stored about
+    it. Raises `zstandard.ZstdError` if it is damaged."""
     body, _, info = _codecs.decompressor.decompress(packed).partition(_SEPARATOR)
     return body, info
 

@@ -1,10 +1,11 @@
-"""Compresses pending messages and hashes their words ahead of a flush, which holds the event loop.
+"""Compresses new messages and hashes their words for search in small steps, before they are written
+to the database. That write (a *flush*) blocks the event loop, so it should have little left to do.
 
     for step in prepared.steps_for(changes):
         step.run()
         await asyncio.sleep(0)
 
-The results are looked up by content, so the changes may go on in the meantime.
+The results are cached by content, so messages may be added or changed between the steps.
 """
 
 from collections.abc import Callable
@@ -18,17 +19,20 @@ from context_node.state.shard.changes import Changes
 from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
 
 UNPREPARED_BYTES_MAX = 64 << 10
-"""Bytes of messages that a flush may compress and index itself, which blocks the event loop for
-about 4 ms."""
+"""Up to this many bytes of messages are compressed and indexed during the database write, which
+blocks the event loop for about 4 ms. Larger amounts are prepared in steps beforehand."""
 
 PART_BYTES = 200
-"""The fixed cost of indexing one part of a message, expressed as bytes of text."""
+"""When the time to index a message is estimated from its size, each of its parts counts as this
+many extra bytes."""
 
 CHECKED_BYTES_MIN = 16 << 10
-"""Pending changes below this size are always quick to flush, so their cost is not estimated."""
+"""Changes below this size are always quick to write to the database, so they are not checked for
+messages to compress beforehand."""
 
 Words = tuple[int, bytes]
-"""The number of a message's words, and the sorted 32-bit hashes of the different ones."""
+"""What the search index stores for a message: its word count, and the sorted 32-bit hashes of its
+distinct words."""
 
 
 class Step(NamedTuple):
@@ -52,8 +56,8 @@ class PreparedRows:
         self._has_index = has_index
         self._packed: dict[tuple[bytes, bytes], bytes] = {}
         self._words: dict[bytes, Words] = {}
-        """Word hashes, keyed by a new message's body or by the compressed form of a restored or
-        forked message."""
+        """Cached word hashes for the search index. The key is a message's body, or its compressed
+        bytes if the message was copied from a backup or another context."""
 
     def packed(self, body: bytes, info: bytes) -> bytes:
         return (self._packed and self._packed.get((body, info))) or pack(body, info)

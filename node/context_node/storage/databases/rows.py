@@ -1,9 +1,8 @@
-"""The rows of a state database, and how the state machine is mapped to them and back.
+"""Converts a shard's in-memory state to database rows and back. The blobs in the rows are encoded
+by the package `state`.
 
-Records, bodies and results are packed by `state/` and opaque to the tables.
-
-Invariant: the rows are exactly the changes of commands up to the applied index. Contexts that are
-read back equal the original ones (W5).
+Invariant: the rows hold exactly the effects of the commands up to the applied index. Contexts that
+are read back equal the original ones (W5).
 """
 
 from collections.abc import Callable, Iterable
@@ -44,8 +43,8 @@ decode_result: Callable[[bytes], CommandResult] = msgspec.msgpack.Decoder(Comman
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The progress of a database: it holds the effects of all entries up to `index`, and no
-    others."""
+    """The position in the Raft log that a shard's database has reached. The database holds the
+    effects of all entries up to `index`, and no others."""
 
     index: int
     term: int
@@ -81,8 +80,8 @@ class ContextRow(NamedTuple):
     """1 if the context's window exceeds its token budget, otherwise 0."""
     last_message_at: int
     terms: str
-    """The terms under which the context is indexed for filtered lists (`index_terms`), as a JSON
-    array."""
+    """A JSON array of the index keys by which filtered lists find this context. Each is a number
+    that stands for something like a metadata value or an id prefix."""
     expires_at: int | None = None
     """When the context expires by its own retention setting; None if it has no such setting."""
 
@@ -98,15 +97,16 @@ class ShardTotals(NamedTuple):
 
 
 class RewriteRow(NamedTuple):
-    """A window as it was after a compaction or another rewrite (an encoded `RewriteRecord`), with
-    the resulting context version."""
+    """A stored record of what a window contained right after it was compacted or replaced.
+    `version` is the context's version at that point, and `record` is an encoded `RewriteRecord`."""
 
     version: int
     record: bytes
 
 
 class StateDigest(NamedTuple):
-    """The hash of a state at an applied index."""
+    """A hash of a replica's whole state after the log entry `applied_index`, used to check that
+    replicas agree."""
 
     applied_index: int
     digest: bytes
@@ -135,7 +135,8 @@ class StateChanges:
     changes: Changes = field(default_factory=Changes)
     contexts: list[ContextRow] = field(default_factory=list)
     keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)
-    """New idempotency keys, as (context's internal number, key, number, time, digest, result)."""
+    """The new idempotency keys to store, as (context's internal number, key, key's sequence number,
+    time in Unix milliseconds, hash of the request, encoded result)."""
     policies: list[tuple[str, int, int, bytes]] = field(default_factory=list)
     """The changed policies, with the fields of `PolicyRow`."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
@@ -143,7 +144,8 @@ class StateChanges:
 
 
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
-    """State of the state machine other than contexts and policies."""
+    """The stored form of a shard's state other than its contexts and policies, such as unfinished
+    uploads and the progress of a restore."""
 
     next_ordinal: int = 1
     cluster: bytes = b""
@@ -168,7 +170,8 @@ _encode_machine = record_encoder(MachineRecord)
 
 
 def machine_record(data: bytes) -> MachineRecord:
-    """Decode `Applied.machine`."""
+    """Decode a shard's stored state other than its contexts and policies. Empty `data` gives the
+    state of a new shard."""
     return _machines.decode(data) if data else MachineRecord()
 
 
@@ -231,8 +234,9 @@ def context_row(
     own: Preamble,
     terms: Iterable[int],
 ) -> ContextRow:
-    """Build a context's database row. Take `meta` after calling `Context.record`, which updates the
-    token count in it. `own` is the context's own instructions and tools."""
+    """Build a context's database row. `own` has the instructions and tools set on the context, and
+    `terms` its index keys for filtered lists. Call `Context.record` before this, because it updates
+    the token count in `meta`."""
     times = meta.created_at_ms, meta.updated_at_ms
     sizes = (
         meta.last_seq,
@@ -276,8 +280,8 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
 
 
 def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
-    """If this batch completes a restored or forked context, add the context's row and its
-    instructions and tools to `rows`."""
+    """A context that is restored or forked arrives in several batches. If `loaded` is the last one,
+    add the context's own row, and its instructions and tools, to `rows`."""
     ordinal, batch, meta = loaded
     if (end := batch.end) is None or meta is None:
         return

@@ -1,16 +1,16 @@
-"""The index of the words of a shard's messages, which has 32-bit hashes of them and no text.
+"""The full-text search index of a shard's messages. It stores 32-bit hashes of words, and no text.
 
-No row has the words of two contexts, so a purge or an erasure writes only the pages of what it
-deletes. A message has the same row id as in `messages`, and stays here when it is trimmed.
+No row mixes two contexts, so a purge or an erasure rewrites little. A message has the same row id
+as in the table `messages`, and stays in the index when its text moves to the archive.
 
-- `search_words` has a row for each recent or long message: its number of words, and the sorted
-  hashes of the different ones.
-- `search_blocks` has the other messages, inverted (`_Block`). A block is for `BLOCK_ROWS`
-  consecutive row ids, and its `number` is their quotient.
-- `search_state` has one row. Messages from `missing_from` on may be missing: the index was off.
+- `search_words` has a row for each recent or long message: its word count, and the sorted hashes
+  of its distinct words.
+- `search_blocks` has the other messages, as one inverted index (`_Block`) for every `BLOCK_ROWS`
+  consecutive row ids.
+- `search_state` has the row id from which messages may be missing, because indexing was off.
 
-Invariants: a flush indexes its messages in its own transaction, and a message is in at most one of
-the tables. Replicas may differ in that, so a digest leaves the index out.
+Invariants: messages are indexed in the transaction that stores them, and each is in at most one of
+the first two tables. Replicas may differ in which, so their comparison ignores the index.
 """
 
 from array import array
@@ -43,15 +43,17 @@ _NOTE_MISSING: Final = "UPDATE search_state SET missing_from=0 WHERE missing_fro
 BLOCK_ROWS: Final = 128
 
 BLOCK_WORDS_MAX: Final = 511
-"""A message with more distinct words than this keeps its own row instead of joining an index block.
-This bounds the time to build a block, and keeps its `ends` within 16 bits."""
+"""The search index merges short messages into shared blocks. A message with more distinct words
+than this keeps its own row, so that blocks are quick to build and their offsets fit into 16
+bits."""
 
 ROWS_PER_STEP: Final = 4 * BLOCK_ROWS
-"""Number of row ids that one step of a search covers."""
+"""Maximum number of messages that a search examines before it lets other work run."""
 
 _STAGGER: Final = 32
-"""Building a full index block is delayed by up to this many messages. The delay differs by context,
-so that contexts which grow together do not build their blocks in the same flush."""
+"""The search index merges every `BLOCK_ROWS` messages of a context into a block. Each context
+delays this by a different number of messages, up to this many, so that contexts which grow together
+do not all merge at once."""
 
 _IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
 _SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
@@ -70,9 +72,9 @@ class SearchIndex:
         self._query = query
 
     def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
-        """Search the messages in these ranges of row ids, and add the matches to `found`. Yields
-        after each short step, when flushes may run. The ranges cover at most `ROWS_PER_STEP` row
-        ids in total."""
+        """Search the messages whose row ids are in `spans`, and add the matches to `found`. This
+        generator yields after each short step, so that the caller can let other work run, including
+        database writes. `spans` may cover at most `ROWS_PER_STEP` row ids."""
         numbers = {
             number
             for first, last in spans
@@ -104,7 +106,8 @@ class SearchIndex:
 def write(
     connection: apsw.Connection, changes: Changes, prepared: PreparedRows, *, is_on: bool
 ) -> None:
-    """Index the messages of a flush. Erased messages are removed even if indexing is off."""
+    """Add the new messages in `changes` to the search index if `is_on`. Erased messages are removed
+    from the index in any case."""
     if is_on:
         loaded = (
             (at, prepared.loaded_words(packed))
@@ -154,13 +157,15 @@ class _Block(NamedTuple):
     hashes: bytes = b""
     """The sorted hashes of the block's distinct words."""
     ends: bytes = b""
-    """For each hash, where its part of `offsets` ends, in 16 bits."""
+    """For each word, a 16-bit position in `offsets`: the end of the list of the messages that
+    contain the word."""
     offsets: bytes = b""
     """For each word hash, the offsets of the messages that contain the word, one byte each."""
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
-        """Return a copy of the block without the messages at the `removed` offsets, and with the
-        `added` rows of `search_words`."""
+        """Return a copy of this block of the search index with some messages removed and others
+        added. `removed` has their positions in the block, and `added` has (row id, word count, word
+        hashes)."""
         sizes = array("i", self.sizes)
         for offset in removed:
             sizes[offset] = -1
@@ -187,8 +192,9 @@ def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
 def _update_blocks(
     connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
 ) -> None:
-    """Rebuild the index blocks that are `due` or contain `replaced` row ids. The replaced messages'
-    old entries are dropped, and short messages move in from `search_words`."""
+    """Merge short messages from their own rows of the search index into shared blocks. This builds
+    the blocks whose numbers are in `due`. It also rebuilds the blocks that contain changed or
+    erased messages (the row ids in `replaced`), dropping their old words."""
     execute = connection.execute
     statement = f"SELECT number FROM search_blocks WHERE number {_IN_LIST}"
     found: Any = execute(statement, (_as_json({at // BLOCK_ROWS for at in replaced}),))

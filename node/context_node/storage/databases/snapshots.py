@@ -1,12 +1,12 @@
-"""Snapshots of a shard: a consistent copy of its database, described by a manifest, sent in chunks,
-and installed as a new generation.
+"""Raft snapshots of a shard: a consistent copy of its database, which is described by a manifest,
+sent in chunks, and installed as the receiver's new database.
 
 Invariants
 - Index, term and configuration of a snapshot are read from the copied file, never from memory.
-- A received snapshot becomes a generation only if all checksums match and its database agrees with
-  the manifest.
-- A generation is durable under its name before the log names it (P6). The next start removes files
-  that the log does not name.
+- A received snapshot is installed only if all checksums match and its database agrees with the
+  manifest.
+- The new file is durable before the Raft log refers to it (P6). The next start removes files that
+  the log does not refer to.
 """
 
 import os
@@ -47,19 +47,22 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
     checksums: tuple[bytes, ...]
 
     def check(self, number: int, chunk: bytes) -> None:
-        """Raise `SnapshotRefused` unless this is chunk `number`."""
+        """Raise `SnapshotRefused` unless `chunk` matches the checksum of the snapshot's chunk
+        `number`."""
         if not 0 <= number < len(self.checksums) or _checksum(chunk) != self.checksums[number]:
             raise SnapshotRefused(
                 f"chunk {number} of the snapshot of shard {self.shard} is damaged"
             )
 
     def encode(self) -> bytes:
-        """Encode for a peer and for the data of a Raft snapshot."""
+        """Encode this description of a snapshot, for the Raft message that offers the snapshot to a
+        follower."""
         return msgspec.msgpack.encode(self)
 
     @staticmethod
     def decode(data: bytes) -> "Manifest":
-        """The inverse of `encode`. Raises `SnapshotRefused` for an invalid manifest."""
+        """Decode and validate the description of a snapshot. Raises `SnapshotRefused` if it is
+        invalid."""
         try:
             manifest = _manifests.decode(data)
         except msgspec.MsgspecError as error:
@@ -90,7 +93,7 @@ class Snapshot:
         return chunk
 
     def discard(self) -> None:
-        """Remove the copy. May be repeated."""
+        """Delete the snapshot's file. Idempotent."""
         if self._disk.exists(self._path):
             self._disk.remove(self._path)
 
@@ -98,10 +101,10 @@ class Snapshot:
 async def take(
     store: StateStore, path: str, worker: Worker, disk: DiskAccess, chunk_bytes: int = CHUNK_BYTES
 ) -> Snapshot:
-    """Copy a state database to `path`. Flushes may continue; the copy contains none that began
-    later.
+    """Take a snapshot by copying a shard's database to `path`. Write the replica's in-memory
+    changes to the database first. Later writes may run during the copy, and are not included.
 
-    The caller flushes the replica first. Raises `StorageError` if the copy cannot be written.
+    Raises `StorageError` if the copy cannot be written.
     """
 
     def copy() -> Manifest:
@@ -144,8 +147,8 @@ class IncomingSnapshot:
         self.manifest = manifest
         self.path = path
         self.is_named = False
-        """Whether the log may already refer to this database. If so, the file must be kept even
-        after an error, and the next start decides whether it is used."""
+        """Whether the Raft log may already refer to this snapshot as the replica's database. If so,
+        the file must be kept even after an error, because the node's next start may need it."""
         self._options = options
         self._partial = path + ".partial"
         self._missing = set(range(len(manifest.checksums)))
@@ -165,7 +168,7 @@ class IncomingSnapshot:
             self._missing.discard(number)
 
     def finish(self) -> None:
-        """Check the complete database and make it durable under its name (P6).
+        """Verify the fully received snapshot, fsync it, and move it to its final path (P6).
 
         Raises `SnapshotRefused` if chunks are missing or the database does not match the manifest,
         and `OSError` or `StorageError` if the disk fails.

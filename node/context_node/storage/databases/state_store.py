@@ -82,12 +82,12 @@ from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range
 
 SWEEP_BYTES_PER_FLUSH: Final = 128 << 10
-"""Maximum size of the rows of deleted contexts that one flush removes. It bounds how long a purge
-holds the event loop, and how much the WAL grows."""
+"""A deleted context's rows are removed gradually, at most this many bytes with each write to the
+database. This bounds how long a purge blocks the event loop, and how much the WAL grows."""
 
 STEP_BYTES: Final = 2 << 20
-"""About how much a worker deletes or moves between two checkpoints. The WAL grows by as much, which
-must fit into the reserve of a full disk."""
+"""Approximate bytes that background cleanup deletes or moves in a database between two checkpoints.
+The WAL grows by as much, so this must be small enough for a nearly full disk."""
 
 NAME_BYTES: Final = 12
 """Length of the stored hash of a message id or an idempotency key. Among a million of them in one
@@ -123,7 +123,7 @@ class StateOptions:
 
 
 class StateStore:
-    """An open state database."""
+    """The SQLite database in which a replica stores its shard's contexts, messages and files."""
 
     def __init__(self, path: str, shard: int, options: StateOptions = StateOptions()) -> None:
         """Open and migrate the database of `shard` at `path`, or create an empty one.
@@ -137,7 +137,7 @@ class StateStore:
         self._charged_days: set[int] = set()
         self._poison: StorageError | None = None
         self.corruption: StorageCorrupt | None = None
-        """The first damage that was found."""
+        """The first corruption that was found in this database; None if none was found."""
         self._database, self._mark = open_database(
             path,
             DatabaseOptions(
@@ -152,8 +152,8 @@ class StateStore:
         self.totals = PrefixTotals(self.query)
         self.files = files.StoredFiles(self.query)
         self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
-        """Names of unused objects to delete from object storage. If some are lost, a later search
-        for orphans finds them."""
+        """Names of unused files that should be deleted from object storage. The list is bounded and
+        only in memory, because a later scan for orphaned files finds any that it loses."""
         self.listings = Listings(self.query)
         self.search = search_index.SearchIndex(self.query)
         self.prepared = PreparedRows(has_index=options.has_index)
@@ -246,7 +246,8 @@ class StateStore:
         return {row[0]: PatchedRow(*row) for row in rows}
 
     def key(self, ordinal: int, key: str) -> KeyRow | None:
-        """The stored idempotency key; None if it is unknown."""
+        """Look up an idempotency key, with the result of its write, in the context with the
+        internal number `ordinal`. Returns None if the key is unknown."""
         row = self._one(
             "SELECT number, at, digest, result FROM keys WHERE ordinal=? AND key=?",
             (ordinal, name_hash(key)),
@@ -257,14 +258,14 @@ class StateStore:
         return KeyRow(number, at_ms, digest, decode_result(result))
 
     def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
-        """Return a context's compactions and other window rewrites with a version in [first, last],
-        oldest first. A `limit` of -1 returns all."""
+        """Return the records of each time that a context's window was compacted or replaced, for
+        the context versions in [first, last], oldest first. A `limit` of -1 returns all."""
         rows = self.query(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
-        """Return a context's newest compaction or other window rewrite up to `version`; None if
-        there is none."""
+        """Return the record of the last time that a context's window was compacted or replaced, at
+        or before the context version `version`; None if there is none."""
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
 
@@ -296,7 +297,7 @@ class StateStore:
     # --- writing ------------------------------------------------------------------------------
 
     def flush(self, flush: StateChanges) -> None:
-        """Write `flush` in one transaction, without fsync.
+        """Write a replica's accumulated changes to the database in one transaction, without fsync.
 
         Raises `DiskFull` or `StorageFailed`, with nothing written, and `ValueError` if the applied
         index would decrease.
@@ -342,11 +343,11 @@ class StateStore:
     # --- for a worker -------------------------------------------------------------------------
 
     def checkpoint(self, wal_keep_bytes: int = WAL_KEEP_BYTES) -> bool:
-        """Make all flushed changes durable, and restart the WAL. Its file is used again, or emptied
-        if it is larger than `wal_keep_bytes`.
+        """Make everything written so far durable, by copying the WAL into the database. The WAL
+        file is then reused, or emptied if it is larger than `wal_keep_bytes`.
 
-        Returns whether everything up to the applied index is fsynced, so that the log may be
-        truncated up to there. Otherwise try again later.
+        Returns True if the Raft log may now be truncated up to the database's applied index, and
+        False if a reader blocked the checkpoint, which must then be retried.
         """
         written = self._pages
         with self._worker_connection("checkpoint") as connection:
@@ -371,22 +372,24 @@ class StateStore:
             return (pages_written(connection) - before) * WAL_FRAME_BYTES
 
     def fill_index(self, bytes_max: int) -> None:
-        """Index about `bytes_max` of the messages that were stored while the index was off. The
-        owner must not flush during the call."""
+        """Add to the search index about `bytes_max` of the messages that were stored while indexing
+        was off. Nothing else may write to the database during the call."""
         with self._worker_connection("index") as connection:
             with self._transaction(connection):
                 is_complete = search_index.add_missing(connection, bytes_max)
             self.is_index_due = not is_complete
 
     def vacuum(self, step_bytes: int = STEP_BYTES) -> bool:
-        """Remove the bytes of deleted rows from the files; `secure_delete` overwrote them when they
-        were freed. It checkpoints each time that it has deleted about `step_bytes`.
+        """Wipe the remains of deleted contexts and files from the database and its WAL, with a
+        checkpoint after about every `step_bytes`.
 
-        Returns False if a reader was in the way, or many chunks of files are left. Try again then.
+        Returns False if it must be called again, because a reader blocked a checkpoint or more
+        files remain to be deleted.
         """
         for _ in range(_VACUUM_FILE_STEPS):
             if self.has_files_to_sweep and self.sweep_files(step_bytes) and not self.checkpoint():
                 return False
+        # No SQL VACUUM is needed, because `secure_delete` overwrites rows when they are freed.
         written = self._pages
         with self._worker_connection("vacuum") as connection:
             has_rows = True
@@ -410,18 +413,19 @@ class StateStore:
             connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
 
     def scrub(self, first: int, count: int) -> int | None:
-        """Check pages [first, first + count) of the file, counted from 0. Returns the number of all
-        its pages; None if it needs a complete checkpoint first. Raises `StorageError`."""
+        """Verify the checksums of `count` database pages, starting at page `first` (counted from
+        0). Returns the file's total number of pages, or None if an unfinished checkpoint must
+        complete first. Raises `StorageError`."""
         with self._worker_connection("scrub", poisons=False) as connection:
             return (
                 None if self._mark.needs_wal else check_pages(connection, self.path, first, count)
             )
 
     def backup(self, path: str) -> Applied:
-        """Write a consistent copy to `path`, durable with its name. Returns the progress of the
-        copy, read from the copy.
+        """Write a consistent, durable copy of the database to `path`, and return the Raft log
+        position that the copy has reached.
 
-        Flushes may continue. An existing file is replaced only by a complete copy.
+        Writes may continue during the call. An existing file is replaced only by a complete copy.
         """
         partial, disk = path + ".partial", self._options.disk
         with self._worker_connection("backup", poisons=False) as connection:
@@ -447,7 +451,8 @@ class StateStore:
         return applied
 
     def read(self, job: Callable[[apsw.Connection], bytes]) -> bytes:
-        """Run a job that only reads. Flushes may continue. Raises `StorageError`."""
+        """Run a read-only `job` with a database connection for a worker thread, and return its
+        result. Writes may continue during the call. Raises `StorageError`."""
         with self._worker_connection("read", poisons=False) as connection:
             return job(connection)
 
@@ -461,7 +466,8 @@ class StateStore:
             yield reader
 
     def digest(self) -> StateDigest:
-        """Hash all logical rows. Equal on replicas that applied the same log."""
+        """Hash the database's content, in order to compare replicas. Replicas that have applied the
+        same log entries get the same hash, even if their files differ."""
         with self._worker_connection("digest", poisons=False) as connection:
             apsw.sqlite_extra.load(connection, "shathree")
             connection.execute("BEGIN")
@@ -615,7 +621,8 @@ def name_hash(name: str) -> bytes:
 
 
 def _writes(flush: StateChanges, prepared: PreparedRows) -> Iterator[tuple[str, Sequence[Any]]]:
-    """The statements of a flush in their order, each with its rows."""
+    """Yield the SQL statements that store a replica's accumulated changes, in the order in which
+    they must run, each with its rows of parameters."""
     changes = flush.changes
     for statement in (sql.DELETE_CONTEXT, sql.DELETE_PREAMBLE, sql.ADD_PENDING_DELETION):
         yield statement, [(ordinal,) for ordinal in changes.purged]

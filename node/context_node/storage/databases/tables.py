@@ -1,12 +1,15 @@
-"""Tables of a state database, and the statements that write them.
+"""The tables of a shard's database, and the statements that write them. Rows refer to a context by
+its `ordinal`, an internal number that is never reused.
 
-Messages are clustered by context in one rowid table, so that a window is one range read. Keys and
-message ids are found by their hash, under the ordinal of the context (`name_hash`).
-`pending_deletions` has the ordinals of deleted contexts that still have rows: deleting a long
-history takes several transactions, and ordinals are never reused. `preambles` has the instructions
-and tools of contexts, because the row in `contexts` is written at each append. `totals` has one row
-with the sums over `contexts`. `listings` is the index of lists, with an entry for each term of each
-context. Triggers update both at every write of the rows, so they need no scan after a start.
+- `messages` keeps each context's messages together, so that a window is one range read.
+- `keys` and `message_ids` store idempotency keys and message ids by their hash (`name_hash`).
+- `pending_deletions` lists deleted contexts that still have rows, because deleting a long history
+  takes several transactions.
+- `preambles` has the contexts' instructions and tools. They are not in `contexts`, whose row is
+  rewritten at each append.
+- `totals` has the sums over all contexts, and `listings` is the index for filtered lists. Triggers
+  keep both up to date, so they need no scan after a start.
+
 `files.py`, `ledger.py` and `search_index.py` describe their own tables.
 """
 
@@ -154,8 +157,8 @@ SWEPT_ROW_BYTES: Final = 64
 """Estimated size of a row without its large columns, used to limit how much is deleted at once."""
 
 _SWEPT_CONTEXT_BYTES: Final = 8 << 10
-"""Estimated extra bytes written when a context is deleted, for the pages that it shares with
-others."""
+"""Estimated bytes that deleting a context writes in addition to its rows, because database pages
+that it shares with other contexts are rewritten."""
 
 _GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -185,7 +188,8 @@ applied the same log, even if their files differ."""
 
 
 def read_meta(connection: apsw.Connection) -> dict[str, Any]:
-    """Return all rows of `meta`."""
+    """Return the database's key-value table `meta`, which has facts such as its format and applied
+    index."""
     return {str(key): value for key, value in connection.execute("SELECT key, value FROM meta")}
 
 

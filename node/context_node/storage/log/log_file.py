@@ -47,14 +47,16 @@ class LogOptions:
     """WAL size at which a checkpoint is due, in [1 MiB, 1 GiB]. Commits wait for the checkpoint, so
     it should be short: 4 MiB took 2 to 15 ms in a measurement."""
     synchronous: Synchronous = "FULL"
-    """With FULL, each commit is fsynced, by this code rather than by SQLite. Only a test uses other
-    values, to show that they lose data."""
+    """SQLite's durability level for the Raft log. FULL means an fsync after each commit, which the
+    node makes itself. Only a test uses other values, to show that they lose data."""
     disk: DiskAccess = REAL_DISK
     revision: int = NEWEST
-    """The highest feature level of a log that may be opened."""
+    """The newest version of log commands that this release supports. A log from a cluster that uses
+    a newer one is not opened."""
     before_upgrade: Callable[[apsw.Connection, Mapping[str, Any]], None] = lambda _log, _meta: None
-    """A check that runs before a log of an older feature level is changed. It gets the connection
-    and the rows of `meta`, and may refuse the log with a `StorageError`."""
+    """A check that runs when the node opens a log with an older version of commands, before
+    anything is migrated. It gets the connection and the log's `meta` table, and may raise
+    `StorageError` to refuse the upgrade."""
 
 
 LOG_OPTIONS: Final = LogOptions()
@@ -66,8 +68,9 @@ class LogFile:
     def __init__(
         self, path: str, options: LogOptions, first_commit: Callable[[apsw.Connection], None]
     ) -> None:
-        """Open or create the file. `first_commit` is run and synced before recovered data is used
-        (P9).
+        """Open or create the Raft log's SQLite file. The callback `first_commit` must commit a
+        transaction, which is then fsynced. This makes whatever was recovered after a crash durable
+        before it is used (P9).
 
         Raises `StorageError`, also for errors that `first_commit` raises.
         """
@@ -126,8 +129,8 @@ class LogFile:
             raise self.fail("write", error) from error
 
     def seal(self) -> int:
-        """Commit the open transaction without waiting for the disk. Returns the file to sync; the
-        caller reports the outcome to `synced` and does not use the file until then. Raises
+        """Commit the open transaction without an fsync, and return a handle of the WAL file. The
+        caller must fsync that file and call `synced` before it uses the log again. Raises
         `StorageError`."""
         self.check_usable()
         try:
@@ -141,7 +144,8 @@ class LogFile:
         return self._wal
 
     def synced(self, error: BaseException | None) -> None:
-        """Report the end of the sync that `seal` asked for. Raises `StorageError` if it failed."""
+        """Finish a commit after its fsync, so that the log can be used again. If the fsync failed,
+        pass its `error`, which is raised as `StorageError`."""
         self._busy = False
         if error is not None:
             raise self.fail("commit", error) from error
@@ -151,7 +155,8 @@ class LogFile:
             raise self.fail("commit", failure) from failure
 
     def sync(self, file: int) -> None:
-        """Sync the file that `seal` returned, in this thread. Raises `StorageError`."""
+        """Finish a commit by fsyncing the WAL in the calling thread. `file` is the handle that
+        `seal` returned. Raises `StorageError`."""
         if self._options.synchronous == "FULL":
             try:
                 _native.sync_file(file)
@@ -180,11 +185,11 @@ class LogFile:
         self._run_exclusively("scrub", self._check_pages)
 
     def vacuum(self, delete_more: Callable[[], bool]) -> None:
-        """Remove the bytes of deleted rows from the files, by rewriting the remaining rows in
-        memory.
+        """Wipe deleted rows from the log's files with SQLite's VACUUM.
 
-        `delete_more` deletes some rows in the open transaction; it is called, and the transaction
-        committed, until it returns False. Raises as `checkpoint`.
+        Before that, `delete_more` is called until it returns False. Each call deletes some obsolete
+        rows, and is followed by a commit. Raises `StorageError`, and `StoreInUse` if there are
+        uncommitted changes.
         """
 
         def work() -> None:

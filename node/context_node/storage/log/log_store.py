@@ -47,12 +47,12 @@ from context_node.storage.log.records import (
 )
 
 DELETES_PER_COMMIT = 32
-"""Maximum number of obsolete batches that one commit deletes. It bounds how much a log truncation
-slows down the commits after it."""
+"""After the Raft log is truncated, its obsolete rows are deleted gradually, at most this many with
+each commit, so that no commit is slowed down much."""
 
 DELETED_BYTES_PER_COMMIT = 4 << 20
-"""Maximum size of the obsolete batches that one commit deletes, because SQLite overwrites them. The
-last batch may exceed it."""
+"""A commit stops deleting obsolete rows of the Raft log once it has deleted this many bytes. Large
+rows are slow to delete, because SQLite overwrites them."""
 
 _SHARDS = (
     "SELECT shard, replica_id, generation, term, vote, commit_index, truncated_index,"
@@ -61,7 +61,7 @@ _SHARDS = (
 
 
 class LogStore:
-    """The log of one data directory. Call `recover` first, and only once."""
+    """The Raft log that all shards of a node share on disk. Call `recover` first, and only once."""
 
     def __init__(
         self,
@@ -70,8 +70,8 @@ class LogStore:
         codec: RecordCodec,
         options: LogOptions = LOG_OPTIONS,
     ) -> None:
-        """Open the log at `path`, or create it as `identity_if_new`. The caller compares
-        `notes.identity` with its own.
+        """Open the Raft log at `path`, or create it with the ids in `identity_if_new`. An existing
+        log keeps its own ids, which the caller should check in `notes.identity`.
 
         Raises `StorageError`, also for a format that this version does not read.
         """
@@ -85,16 +85,17 @@ class LogStore:
         self._counts = BatchCounts()
         self._dead: deque[int] = deque()
         self._large: dict[int, int] = {}
-        """The size of each large batch written since the start, by batch number."""
+        """The sizes of the large log rows written since the start, by row number. They are used to
+        limit how many bytes one commit deletes."""
         self._next_batch = 0
 
     # --- start --------------------------------------------------------------------------------
 
     def recover(self) -> dict[int, RecoveredShard]:
-        """Return all shards as they are on the disk. Call this once, before any other method.
+        """Read the log at startup, and return each shard's Raft state and entries. Call this once,
+        before any other method.
 
-        Raises `StorageCorrupt` with the number of the batch if a row is damaged or entries are
-        missing.
+        Raises `StorageCorrupt`, naming the row, if a row is damaged or entries are missing.
         """
         self._file.check_usable()
         if self._next_batch:
@@ -122,8 +123,8 @@ class LogStore:
         self.notes.note_cluster(cluster_id)
 
     def adopt_cluster(self, cluster_id: str, shards: int) -> None:
-        """Move this store to another cluster; durable when this returns. Raises `ValueError` if the
-        store holds shards, and `StorageError`."""
+        """Durably record the id and the number of shards of the cluster that this node has joined.
+        Raises `ValueError` if the log already has replicas, and `StorageError`."""
         self._file.check_usable()
         if self._rows:
             raise ValueError("a store that holds shards cannot change its cluster")
@@ -132,8 +133,8 @@ class LogStore:
         self.commit()
 
     def reread(self, shard: int) -> RecoveredShard:
-        """Return a shard as it is on the disk now, like `recover`, for a replica that restarts.
-        Raises `StorageError`."""
+        """Read one shard's Raft state and entries from the disk again, in order to restart its
+        replica. Raises `StorageError`."""
         self._file.check_usable()
         row = self._row(shard)
         records = [self._read(batch, slot) for batch, slot in self._spans[shard].with_entries()]
@@ -170,12 +171,13 @@ class LogStore:
                 self._release(freed)
 
     def truncate(self, shard: int, index: int, term: int, hard_state: HardState) -> None:
-        """Drop the entries up to `index`, whose term is `term`, with the next commit (P7).
+        """Drop a shard's log entries up to `index`, whose term is `term`, with the next commit
+        (P7). The shard's database must already be *fsynced* up to `index`.
 
-        The caller has *fsynced* the state database up to `index`. `hard_state` is the replica's
-        newest, durable or not. It is written in the same transaction, because the records that hold
-        it may be deleted. An index at or below the truncation point only updates the hard state.
-        Raises `ValueError` for an index beyond the end of the log or an older hard state.
+        `hard_state` is the replica's current term, vote and commit index, durable or not. It is
+        saved again, because the dropped records may hold its only copy. If the log is already
+        truncated that far, only the hard state is saved. Raises `ValueError` for an index beyond
+        the end of the log or an outdated hard state.
         """
         self._file.check_usable()
         row, spans = self._row(shard), self._spans[shard]
@@ -209,12 +211,12 @@ class LogStore:
         index: int,
         term: int,
     ) -> None:
-        """Create a replica, or replace its state by a snapshot. A single row switches everything
-        (P6), with the next commit.
+        """Point a shard's log at a new database file, for a new replica or a received snapshot. The
+        switch takes effect atomically with the next commit (P6), and discards the shard's earlier
+        entries and Raft state.
 
-        The state database `generation` holds everything up to entry `index` of `term` and is
-        durable with its name. Earlier records of this shard, including hard states, no longer
-        count.
+        `generation` is the random id in the file's name. The file must already be durable, and hold
+        everything up to entry `index` of `term`.
         """
         self._file.check_usable()
         newest = self._next_batch - 1
@@ -234,18 +236,17 @@ class LogStore:
         self._release(self._spans.pop(shard).batches())
 
     def seal(self) -> int:
-        """Commit the open transaction without waiting for the disk. Returns the file to sync, with
-        `Worker.sync` or `sync_file`; the caller reports the outcome to `synced` and does not use
-        the store until then. Raises `StorageError`, and the store is poisoned then (P10)."""
+        """Commit the open transaction without an fsync, and return a handle of the WAL file. The
+        caller must fsync it (`Worker.sync`) and call `synced` before it uses the log again. Raises
+        `StorageError`, after which the log is unusable (P10)."""
         self._file.check_usable()
         if self._file.has_open_transaction:
             self._delete_dead(DELETES_PER_COMMIT, DELETED_BYTES_PER_COMMIT)
         return self._file.seal()
 
     def synced(self, error: BaseException | None = None) -> None:
-        """Report the end of the sync that `seal` asked for. Everything written before is durable
-        now. With an `error` it may or may not be: the store is poisoned (P10), and this raises
-        `StorageError`."""
+        """Finish a commit after its fsync; everything written before is now durable. If the fsync
+        failed, pass its `error`. This then raises `StorageError`, and the log is unusable (P10)."""
         self._file.synced(error)
 
     def commit(self) -> None:
@@ -291,11 +292,10 @@ class LogStore:
         return self._file.mark.is_synced
 
     def vacuum(self) -> None:
-        """Remove the bytes of batches that are no longer needed from the files. Runs between
-        commits; a worker may run it.
+        """Wipe truncated entries from the log's files. Call this between commits, in any thread.
 
-        For a purge: flush and truncate every shard, commit, then vacuum. The rest of the log, which
-        is nearly empty by then, is rewritten in memory.
+        The remaining entries are rewritten in memory. So to wipe a purged context, first flush and
+        truncate every shard and commit, which leaves the log nearly empty.
         """
         self._file.vacuum(lambda: self._delete_dead(1024))
 
@@ -354,7 +354,8 @@ class LogStore:
         self._dead.extend(batch for batch in batches if self._counts.release(batch))
 
     def _delete_dead(self, batches_max: int, bytes_max: float = math.inf) -> bool:
-        """Delete obsolete batches in the open transaction. Returns whether there were any."""
+        """Delete log rows that no shard needs any more, up to the given limits, in the open
+        transaction. Returns whether there were any."""
         dead: list[tuple[int]] = []
         for batch in islice(self._dead, batches_max):
             dead.append((batch,))
@@ -386,7 +387,7 @@ def signed(number: int) -> int:
 
 
 def unsigned(number: int) -> int:
-    """The inverse of `signed`."""
+    """Convert a signed 64-bit integer from SQLite back to a number in [0, 2**64)."""
     return number + (1 << 64) if number < 0 else number
 
 
@@ -458,11 +459,11 @@ def _read_batch(
 
 
 def _mark_needed(stored: list[_FoundRecord], rows: dict[int, ShardRow]) -> None:
-    """Void entries that a later record of the shard replaced (P5), and find each shard's newest
-    hard state. Works from the end.
+    """Mark which of the log records read at startup are still needed: those with entries that no
+    later record has overwritten (P5), and the one with each shard's newest term and vote.
 
-    The batch of one voided record may be deleted while that of another still exists, so a gap is
-    damage only between needed records.
+    Do this before checking the log for gaps. Gaps among overwritten records are normal, because
+    some of them may already be deleted.
     """
     first_valid: dict[int, int] = {}
     has_newest: set[int] = set()

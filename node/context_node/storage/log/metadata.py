@@ -1,10 +1,9 @@
-"""What the log records about its node: identity, cluster, members, feature level, and how the last
-run ended.
+"""The facts about a node that are stored with its Raft log, such as its identity, its cluster's
+members, and how its last run ended. A change is visible at once, and durable with the log's next
+commit.
 
-A change is visible here at once and durable with the next commit, of the log or here.
-
-`log.db-identity` is a second copy of what makes a node a member of its cluster. With it, a node
-whose log is corrupt returns as the same member, without replicas.
+The file `log.db-identity` has a second copy of the identity and the members. With it, a node whose
+log is corrupt can rejoin as the same member, without replicas.
 """
 
 import os
@@ -69,7 +68,8 @@ class LogNotes:
         self.shards = count
 
     def note_nodes(self, nodes: bytes) -> None:
-        """Record the members of the cluster, packed."""
+        """Save the encoded list of the cluster's members, in the log and in the node's identity
+        file."""
         self._note("nodes", nodes)
         self.nodes = nodes
         self.copy_identity()
@@ -85,18 +85,19 @@ class LogNotes:
                 raise self.file.fail("copy the identity", error) from error
 
     def note_level(self, level: int) -> None:
-        """Record the feature level."""
+        """Save the cluster's feature level, the newest version of log commands that may be used. A
+        release that is too old for it refuses to open this log."""
         self._note("level", level)
         self.level = level
 
     def note_removed(self) -> None:
-        """Record that the cluster has removed this store."""
+        """Record that this node has been removed from its cluster."""
         self._note("removed", 1)
         self.is_removed = True
 
     def note_clean(self) -> None:
-        """Record that no file holds bytes of a purged context. Only the next start sees it, as
-        `was_clean`."""
+        """Record at shutdown that no file holds remains of a purged context, so that the next start
+        need not wipe them."""
         self._note("scrubbed", 1)
 
     def note_start(self, at_ms: int) -> None:
@@ -115,11 +116,12 @@ class LogNotes:
         return sum(start >= at_ms for start in self.starts[:-1])
 
     def commit(self) -> None:
-        """Make the changes durable, also before the log is recovered. Raises `StorageError`."""
+        """Commit and fsync the changes to the node's metadata. This works even before the log's
+        entries have been read at startup. Raises `StorageError`."""
         self.file.sync(self.file.seal())
 
     def note_cluster(self, cluster_id: str) -> None:
-        """Record the id of the store's cluster. It may change only while the log has no shards."""
+        """Save the id of this node's cluster. It may change only while the node has no replicas."""
         self._note("cluster_id", cluster_id)
         self.identity = replace(self.identity, cluster_id=cluster_id)
 
@@ -162,10 +164,11 @@ def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> N
 def _first_commit(
     database: apsw.Connection, path: str, identity_if_new: LogIdentity, options: LogOptions
 ) -> dict[str, Any]:
-    """Create or migrate the tables and count this start. Once synced, this commit makes recovered
-    data durable (P9).
+    """Run the first transaction after the Raft log is opened: create or migrate its tables, and
+    count this start. Its fsync also makes data that was recovered after a crash durable (P9).
 
-    Returns the rows of `meta`, with `scrubbed` as the last run left it. Raises `OtherVersion`.
+    Returns the node's metadata, including how the last run ended. Raises `OtherVersion` if this
+    release cannot use the log.
     """
     database.execute("BEGIN IMMEDIATE")
     if database.execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:

@@ -1,17 +1,17 @@
-"""The records of the log: their values and tables, their bytes in a batch, and their index.
+"""The format of the Raft log on disk, and its index in memory.
 
-A batch row has records of several shards under one checksum. Layout, little-endian: crc32 (u32),
-format (u8), count (u16); then for each record shard (u32), replica id (u64), length (u32) and the
-record's bytes. The checksum covers everything behind it and the number of the batch, so that a row
-under a wrong number is detected.
+A *record* has one shard's new entries, its term and vote, or both. A *batch* is one database row
+with the records of several shards. Its layout, little-endian: crc32 (u32), format (u8), count
+(u16); then for each record shard (u32), replica id (u64), length (u32) and the record's bytes. The
+checksum covers the rest of the row and the batch's number, so that a row under a wrong number is
+detected.
 
 Invariant: `unpack_batch(n, pack_batch(n, records)) == records`. Any other bytes raise
 `BatchDamaged`.
 
-The index in memory says which batch holds which entries of which shard. Its invariants:
-- A shard's spans are in the order of their batches. The ranges of spans with entries ascend without
-  gaps.
-- A batch is dead, and may be deleted, exactly when none of its records is needed.
+The index says which batch holds which entries of which shard. Its invariants:
+- A shard's records are in the order of their batches, and their entries ascend without gaps.
+- A batch may be deleted exactly when none of its records is needed.
 - A record takes about 25 bytes and a batch 2 bytes, so a hundred thousand small batches take a few
   MiB.
 """
@@ -48,14 +48,16 @@ CREATE TABLE shards(
 
 FORMAT = 1
 RECORDS_MAX = 0x7FFF
-"""Maximum number of records in a batch: the log's index stores the slot of a record in 15 bits."""
+"""Maximum number of Raft records in one row of the log. The in-memory index has 15 bits for a
+record's position in its row."""
 
 _HEADER = struct.Struct("<IBH")
 _RECORD = struct.Struct("<IQI")
 _NUMBER = struct.Struct("<Q")
 
 Record = tuple[int, int, bytes]
-"""(shard in [0, 2**32), replica id in [0, 2**64), record as packed by the Raft binding)."""
+"""One replica's write to the Raft log: (32-bit shard number, 64-bit replica id, encoded entries and
+Raft state). Both numbers are unsigned."""
 
 _COMPACT_AFTER: Final = 1024
 
@@ -64,8 +66,8 @@ NOTHING: Final[Sequence[int]] = ()
 
 @dataclass(frozen=True, slots=True)
 class LogIdentity:
-    """The identity of a log. `store_uuid` is random and unique to the data directory. `created_ms`
-    is Unix time."""
+    """Says which data directory and cluster a Raft log belongs to. `store_uuid` is the directory's
+    random id, and `created_ms` is Unix time."""
 
     store_uuid: str
     cluster_id: str
@@ -89,28 +91,32 @@ RAFT_RECORDS = RecordCodec(
 
 @dataclass(frozen=True, slots=True)
 class RecoveredShard:
-    """A shard's replica as it is on the disk."""
+    """A replica's Raft state and log entries as read from the disk, from which the replica is
+    started."""
 
     replica_id: int
     generation: str
     """The random id in the file name of the replica's state database."""
     hard_state: HardState
-    """The replica's newest term, vote and commit index. Those in `records` are older or equal."""
+    """The replica's newest term, vote and commit index. They take precedence over any copies inside
+    `records`."""
     truncated_index: int
     truncated_term: int
     """Index and term of the newest entry that was truncated."""
     records: list[bytes]
-    """Whole records with needed entries, in order. The first may begin at or below the truncated
-    index. A later record voids earlier entries from its first index on."""
+    """The replica's encoded log writes, oldest first. The first may include entries that are
+    already truncated. Where two overlap, the later one replaces all entries from its first index
+    on."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardRow:
-    """A shard's row: the hard state and truncation point of its last truncation (P7), and the
-    batches that they cover.
+    """What the Raft log stores about a shard besides its entries: the replica's id and database
+    file, how far its log is truncated, and its term and vote at that time (P7).
 
-    Records in batches up to `since_batch` belong to earlier data of the shard. Hard states in
-    batches up to `flushed_batch` are older than this row's.
+    The log's entries are written in numbered batches. At startup, the shard's records in batches up
+    to `since_batch` are ignored as obsolete, and so are its terms and votes in batches up to
+    `flushed_batch`.
     """
 
     replica_id: int
@@ -123,12 +129,12 @@ class ShardRow:
 
 
 class BatchDamaged(ValueError):
-    """The bytes of a batch row differ from those that were written."""
+    """A row of the Raft log is corrupt: its checksum or its structure is wrong."""
 
 
 def pack_batch(number: int, records: Sequence[Record]) -> bytes:
-    """Return the row of batch `number`. Raises `ValueError` for no records or more than
-    `RECORDS_MAX`."""
+    """Encode Raft records as one row of the log, with a checksum that also covers the row's
+    `number`. Raises `ValueError` for no records or more than `RECORDS_MAX`."""
     if not 0 < len(records) <= RECORDS_MAX:
         raise ValueError(f"a batch holds 1 to {RECORDS_MAX} records, not {len(records)}")
     pieces = [b""]
@@ -164,8 +170,8 @@ def unpack_batch(number: int, row: bytes) -> list[Record]:
 
 
 def check_follows(last_index: int, bounds: RecordBounds) -> int:
-    """Return the last index after a record with `bounds` is added to a log that ends at
-    `last_index`.
+    """Check that a new record can follow a Raft log that ends at `last_index`, and return the log's
+    new last index. `bounds` has the indexes of the record's first and last entries.
 
     Raises `ValueError` if the record is empty or would leave a gap.
     """
@@ -180,7 +186,8 @@ def check_follows(last_index: int, bounds: RecordBounds) -> int:
 
 
 class BatchCounts:
-    """The number of needed records in each batch, from the oldest needed batch on."""
+    """Reference counts for the rows (batches) of the Raft log. A row holds records of several
+    shards, and can be deleted once none of them is needed."""
 
     def __init__(self) -> None:
         self._base = 0
@@ -188,8 +195,8 @@ class BatchCounts:
         self._oldest = 0
 
     def add(self, batch: int, records: int = 1) -> None:
-        """Count `records` more needed records in `batch`, which is not older than any batch so
-        far."""
+        """Raise the reference count of the log row `batch` by `records`. Rows must be added in
+        ascending order."""
         if not self._counts:
             self._base = self._oldest = batch
         missing = batch + 1 - self._base - len(self._counts)
@@ -198,7 +205,8 @@ class BatchCounts:
         self._counts[batch - self._base] += records
 
     def release(self, batch: int) -> bool:
-        """Count one needed record less in `batch`. Returns whether that was the last one."""
+        """Lower the reference count of the log row `batch` by one. Returns whether it has reached
+        zero, so that the row can be deleted."""
         location = batch - self._base
         self._counts[location] -= 1
         if self._counts[location]:
@@ -207,7 +215,8 @@ class BatchCounts:
         return True
 
     def _forget_released(self) -> None:
-        """Drop the counts below the oldest needed batch, many at a time."""
+        """Free the reference counts of the oldest log rows that are no longer needed. This copies
+        the array, so it waits until there are many."""
         end = self._base + len(self._counts)
         while self._oldest < end and self._counts[self._oldest - self._base] == 0:
             self._oldest += 1
@@ -218,8 +227,9 @@ class BatchCounts:
 
 
 class ShardSpans:
-    """An in-memory index of the batches that hold one shard's live log records. Methods that
-    release records return their batch numbers, oldest first."""
+    """An in-memory index of the rows (batches) of the shared Raft log that hold one shard's
+    records. Methods that drop records return the numbers of their rows, oldest first, so that
+    unused rows can be deleted."""
 
     def __init__(self, last_index: int) -> None:
         self.last_index = last_index
@@ -232,10 +242,11 @@ class ShardSpans:
         return len(self._locations) - self._start
 
     def append(self, batch: int, slot: int, bounds: RecordBounds) -> Sequence[int]:
-        """Add the record in `slot` of `batch`. The caller has checked `bounds` with
-        `check_follows`.
+        """Index a new Raft record, stored at position `slot` of the log row `batch`. Validate
+        `bounds` with `check_follows` first.
 
-        The record voids all earlier entries from its first index on (P5).
+        The record replaces all earlier entries from its first index on (P5). Returns the row
+        numbers of the records that this makes obsolete.
         """
         first, last, has_hard_state = bounds
         freed = self._cut_from(first) if last and first <= self.last_index else NOTHING
@@ -247,7 +258,9 @@ class ShardSpans:
         return freed
 
     def truncate(self, index: int) -> list[int]:
-        """Release the entries up to `index` and all hard states so far."""
+        """Drop the shard's oldest log records, until one has entries after `index`. Returns the
+        numbers of the log rows that held them. The caller must save the term and vote
+        separately."""
         freed: list[int] = []
         start, end = self._start, len(self._locations)
         while start < end and self._lasts[start] <= index:
@@ -263,19 +276,21 @@ class ShardSpans:
         return freed
 
     def batches(self) -> list[int]:
-        """The batch of every needed record, oldest first. A batch is repeated for each of its
-        records."""
+        """Return the number of the log row of each record that the shard still needs, oldest first.
+        A row appears once for each such record."""
         return [location >> 16 for location in self._locations[self._start :]]
 
     def with_entries(self) -> Iterator[tuple[int, int]]:
-        """(batch, slot) of every record with live entries, oldest first."""
+        """Yield (log row number, position in the row) for each of the shard's records that still
+        has needed entries, oldest first."""
         for at in range(self._start, len(self._locations)):
             if self._lasts[at]:
                 yield self._locations[at] >> 16, (self._locations[at] & 0xFFFF) >> 1
 
     def _cut_from(self, first: int) -> list[int]:
-        """Discard the entries from index `first` on, and return the batches of the released
-        records. A record that also holds a hard state is kept."""
+        """Discard the shard's log entries from index `first` on, because a new leader overwrites
+        them. Returns the row numbers of the records that are dropped. A record that also holds a
+        term and vote is kept."""
         freed: list[int] = []
         kept: list[tuple[int, int, int]] = []
         while len(self) and (self._lasts[-1] >= first or not self._lasts[-1]):

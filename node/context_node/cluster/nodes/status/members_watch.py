@@ -1,7 +1,8 @@
-"""The conditions of all members, and the state of all shards, as this node knows them.
+"""Tracks the health of all nodes and shards, as seen from this node.
 
-This costs no calls: it uses the connections and the reports that nodes send each other. So every
-node has these figures for its metrics, also when the failing node cannot be asked.
+It makes no extra requests, but uses the state of the connections and the status reports that nodes
+send each other anyway. So every node can export metrics about a failing node, even if that node
+does not respond.
 """
 
 import asyncio
@@ -25,8 +26,8 @@ from context_node.control.placement.planner import largest_odd
 from context_node.state.shard.cluster_state import NodeRecord
 
 RESTART_S_MAX = 330.0
-"""Time after which a node that kept restarting counts as unreachable. Kubernetes waits up to five
-minutes before it starts a container again."""
+"""How long a silent node that was in a crash loop is shown as restarting, before it is shown as
+unreachable. Kubernetes waits up to five minutes before it starts a container again."""
 
 
 PARTITIONED_S = 10.0
@@ -43,7 +44,8 @@ class MemberCondition(NamedTuple):
 
     node: NodeRecord
     condition: str
-    """A `NodeCondition`, or one that only a newer version knows."""
+    """The name of the problem: a `NodeCondition` value, or an unknown name from a node with a newer
+    release."""
 
 
 class MemberAbsence(NamedTuple):
@@ -51,7 +53,7 @@ class MemberAbsence(NamedTuple):
 
     condition: NodeCondition
     reason: str
-    """The explanation that administrators see."""
+    """Why the node does not respond, as text for administrators."""
 
 
 @dataclass(eq=False)
@@ -68,7 +70,8 @@ class MembersWatch:
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._reported_replicas: dict[int, int] = {}
-        """By shard: the number of replicas that its leader reported."""
+        """For each shard, the number of reachable, up-to-date replicas that its leader last
+        reported."""
         self._cut_since: dict[int, float] = {}
         """For each member that only other nodes can reach, the time when that began."""
         self._unreachable_s: dict[int, float] = {}
@@ -81,7 +84,7 @@ class MembersWatch:
     # --- nodes --------------------------------------------------------------------------------
 
     def conditions(self) -> Iterator[MemberCondition]:
-        """The conditions of all members."""
+        """Yield each current problem of each node, such as a full disk or being unreachable."""
         for node in self.members.all():
             if node.number == self.members.number:
                 known: tuple[str, ...] = self.own()
@@ -139,9 +142,12 @@ class MembersWatch:
         }
 
     def unreachable_s(self) -> dict[int, float]:
-        """Return the seconds for which each member has been unreachable from all nodes. Time counts
-        only while the system group has a leader, so that a partition of this node or a cluster
-        outage gets no member replaced."""
+        """Return, by node number, for how many seconds no node has been able to reach a member.
+
+        A member that is unreachable for long gets replaced. So that a wider outage does not cause
+        this, time counts only while this node sees a leader of the Raft group that stores the
+        membership.
+        """
         return self._unreachable_s
 
     def compare(self) -> dict[NodeCondition, str]:
@@ -202,8 +208,8 @@ class MembersWatch:
     # --- shards -------------------------------------------------------------------------------
 
     def count_leaderless(self) -> int | None:
-        """The number of shards of contexts that take no writes, because no majority of their voters
-        responds. None while this node starts or waits for a cluster, as it cannot know."""
+        """Count the shards that accept no writes, because they have no leader with a quorum.
+        Returns None while this node is starting or has not joined a cluster."""
         if self.store.shards.closed_reason is not None:
             return None
         return sum(not self._is_led(shard) for shard in self._shards())

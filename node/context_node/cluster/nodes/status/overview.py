@@ -34,8 +34,9 @@ def cluster_view(
     level: int,
     absence: Absence,
 ) -> ClusterView:
-    """Build the cluster's status as node `number` sees it. `alive` has the status of each node that
-    responded, `absence` explains why a node did not, and `level` is the feature level."""
+    """Build the status of the whole cluster, as node `number` sees it. `alive` has the status of
+    each node that responded, and `absence` returns why another did not. `level` is the version of
+    log commands that the cluster may use."""
     shards = [_shard(shard, alive) for shard in (*range(shards_count), SYSTEM_SHARD)]
     ordinary = [shard for shard in shards if not shard.is_system]
     nodes = [_node(node, alive, ordinary, absence) for node in members]
@@ -164,8 +165,8 @@ def _shard(shard: int, alive: Mapping[int, NodeStatus]) -> ShardView:
 
 
 def _has_majority(leader: ReplicaStatus, alive: Mapping[int, NodeStatus]) -> bool:
-    """Whether most voters are on nodes that respond. The leader of an idle shard does not notice
-    that they are unreachable."""
+    """Whether a majority of a shard's voters are on nodes that respond. Having a leader does not
+    prove this, because an idle leader sends no heartbeats and so does not notice lost followers."""
     return 2 * sum(host_node(voter) in alive for voter in leader.voters) > len(leader.voters)
 
 

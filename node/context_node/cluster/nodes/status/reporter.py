@@ -1,9 +1,8 @@
-"""The status that a node reports: its replicas, their progress and their named policies.
+"""Builds the status that a node reports about itself: its replicas, their progress and their window
+policies. A standalone node describes itself as a cluster of one.
 
-A node that ends before it takes part in the cluster sends no reports. It sends a notice with the
-reason why it does not serve; without that, the others could only say that it is unreachable.
-
-A node without a cluster describes itself as a cluster of one node.
+A node that fails during startup sends the other nodes a one-off notice with the reason. Otherwise
+they could only say that it is unreachable.
 """
 
 import asyncio
@@ -55,7 +54,8 @@ class LocalStatus:
         return {service.value: health.view for service, health in self.services.items()}
 
     def describe(self, number: int) -> NodeStatus:
-        """The status of this node as node `number`, without the fields that need a cluster."""
+        """Return this node's status, labelled with the node number `number`. Cluster-wide fields,
+        such as the replication factor, keep their defaults."""
         is_ready, reason = self.ready()
         return NodeStatus(
             number=number,
@@ -87,8 +87,9 @@ class LocalStatus:
 
 @dataclass(eq=False)
 class StatusReporter:
-    """Answers other nodes' requests for this node's status, and sends and receives failure notices.
-    `policy_errors` returns the error of each policy that has one on this node."""
+    """Answers other nodes' requests for this node's status, and exchanges the notices in which a
+    failing node says why it cannot serve. `policy_errors` returns this node's errors with window
+    policies, by policy name."""
 
     store: ReplicaStore
     members: Members
@@ -119,7 +120,8 @@ class StatusReporter:
         return replace(status, epoch=system.epoch, factor=system.factor)
 
     def describe_self(self) -> SelfView:
-        """This node and its state for an administrator, also while it waits for a cluster."""
+        """Return this node's identity and status for the admin API. This works even before the node
+        has joined a cluster."""
         log, engine, number = self.store.log, self.store.engine, self.members.number
         is_ready, reason = self.local.ready()
         is_member = log is not None and (log.notes.shards is not None or number != 0)
@@ -170,7 +172,8 @@ class StatusReporter:
         return await self.endpoint.call(number, rpc.describe, timeout_s=1.0)
 
     async def _policies(self) -> NodePolicies:
-        """The policies of this node's working replicas."""
+        """Return, for each named window policy, the oldest version that any working replica on this
+        node has; 0 if a replica lacks the policy."""
         held = [one.machine.policies for one in self.store.shards.replicas() if not one.failure]
         generations = {
             name: min(_generation(policies.get(name)) for policies in held)

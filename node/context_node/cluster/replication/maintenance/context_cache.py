@@ -12,8 +12,8 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
-"""Measured memory overhead, excluding text, of a context, a window item, and an entry of
-`Window.extents`."""
+"""Measured memory overhead, excluding text, of a loaded context, of each message in its window, and
+of each entry in the window's stored layout."""
 
 Key = tuple[int, str]
 """(shard, id) of a context."""
@@ -46,11 +46,11 @@ class _Queue:
 
 
 class ContextCache:
-    """The loaded contexts of all `replicas`, which are given by shard. `bytes_max`: limit for their
-    estimated memory.
+    """Keeps the estimated memory of a node's loaded contexts below `bytes_max`, by unloading the
+    least recently used ones.
 
-    `contexts` and `bytes` are as of the last `shrink`. `unloaded` and `evicted` count since the
-    start.
+    For the metrics, `contexts` and `bytes` give the cache's size at the last `shrink`. `unloaded`
+    and `evicted` count how often a context was partly or entirely dropped from memory.
     """
 
     def __init__(self, replicas: Mapping[int, Replica], bytes_max: int) -> None:

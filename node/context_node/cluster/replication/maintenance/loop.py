@@ -31,12 +31,14 @@ from context_node.storage.databases.state_store import STEP_BYTES
 from context_node.storage.disk import DiskSpace, Worker
 from context_node.storage.errors import StorageError
 
+# After a power cut, damage to commits that the file has not counted looks like a torn write.
 MARK_SYNC_S = 0.5
-"""Minimum time between two fsyncs of the file that counts the log's durable commits. After a power
-cut, damage to commits that it has not counted looks like a torn write."""
+"""Minimum time between two fsyncs of the small file that counts the Raft log's commits. The count
+is used at startup to detect commits that were lost to corruption."""
 
 SPARE_SHARE = 1 / 32
-"""Share of a database that may be free pages, unless space is low. New rows use them again."""
+"""Share of a database file that may be free pages before the file is shrunk. When disk space is
+low, it is shrunk regardless of the share."""
 
 SMALL_BYTES = 64 << 10
 """Minimum number of bytes for which it is worth shrinking or checkpointing a database."""
@@ -46,15 +48,15 @@ LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
 `PAUSE_S` to let requests run."""
 
 INDEXED_BYTES = 512 << 10
-"""Bytes of messages that one maintenance round indexes after search has been turned back on."""
+"""Bytes of messages that each maintenance round adds to the search index, to catch up on messages
+that were stored while search was turned off."""
 
 UPLOAD_INTERVALS = 0.2
 """Factor that shortens the maintenance interval during uploads. Many small flushes delay other
 writes less than a few large ones."""
 
 IDLE_INTERVALS = 5
-"""Factor that lengthens the maintenance interval on an idle node, where waking up is the main
-cost."""
+"""Factor that lengthens the maintenance interval on an idle node, to save CPU time."""
 
 
 class Maintenance:
@@ -94,7 +96,7 @@ class Maintenance:
         self._progress_seen = (0, 0, 0, 0)
 
     async def run(self) -> None:
-        """Run rounds until cancelled."""
+        """Run a round of maintenance at regular intervals, until cancelled."""
         while True:
             is_idle = self._is_idle and not self.vacuum.is_under_way
             intervals = IDLE_INTERVALS if is_idle else UPLOAD_INTERVALS if self._has_uploads else 1
@@ -105,8 +107,8 @@ class Maintenance:
                 self._on_error(error)
 
     async def round(self) -> None:
-        """Check every shard once and do the work that is due. Other tasks run between two
-        shards."""
+        """Do the maintenance that is due on each shard: write changes to the database, checkpoint
+        it, truncate the log, and free memory and disk space. Other tasks run between two shards."""
         progress = self._progress()
         # On a node with many idle shards, checking each of them would be the largest cost.
         self._is_idle = progress == self._progress_seen and not self._has_changes
@@ -156,8 +158,8 @@ class Maintenance:
         return self._fitting(STEP_BYTES, wals=1)
 
     def _fitting(self, size_bytes: int, wals: int) -> int:
-        """Lower a WAL size limit so that `wals` such files take at most a quarter of the free
-        space."""
+        """Return the WAL size limit `size_bytes`, lowered if necessary so that `wals` files of that
+        size take at most a quarter of the free disk space."""
         if (found := self._space.found) is None:
             return size_bytes
         return min(size_bytes, max(SMALL_BYTES, found.free_bytes // (4 * max(1, wals))))
@@ -292,8 +294,9 @@ class Maintenance:
                 total = self._watch_log()
 
     def _watch_log(self) -> int:
-        """Return the size of all Raft logs in memory. If it exceeds twice the limit, counting
-        overdue flushes, the disk is too slow and the replicas are told to refuse writes (S2)."""
+        """Make the replicas refuse writes while the disk cannot keep up (S2), and return the bytes
+        of all Raft logs in memory. The disk is too slow when those logs and the changes overdue for
+        the databases exceed twice `node_log_bytes_max`."""
         replicas, limits = self._engine.replicas.values(), self._limits
         total = sum(replica.log_bytes for replica in replicas)
         pending = sum(one.machine.changes.pending_bytes for one in replicas if one.failure is None)
@@ -303,8 +306,9 @@ class Maintenance:
         return total
 
     async def checkpoint(self, replica: Replica, *, keeps_for_others: bool = True) -> bool:
-        """Make a replica's state durable and truncate the log below it, except for entries that
-        other members need. Returns whether the checkpoint was complete."""
+        """Write and fsync a replica's state, and then truncate its Raft log up to that point. With
+        `keeps_for_others`, entries that lagging followers need are kept. Returns False if the state
+        could not be made durable yet."""
         await self.flush(replica)
         if not await self.make_durable(replica):
             return False
@@ -313,7 +317,8 @@ class Maintenance:
         return True
 
     async def make_durable(self, replica: Replica) -> bool:
-        """Checkpoint a replica's database. Returns whether that was complete."""
+        """Make a replica's database durable with a SQLite checkpoint. Returns False if a reader
+        blocked the checkpoint or the replica has stopped."""
         async with replica.flusher.lock:
             if replica.failure is not None:
                 return False
@@ -340,11 +345,12 @@ class Maintenance:
             replica.group.compact(index)
 
     def _kept_max(self, total: int) -> int:
-        """Maximum size of the log that a replica keeps for members that are behind. `total`: size
-        of all replicas' logs.
+        """Return how many bytes of Raft log a replica may keep for lagging followers, given the
+        `total` size of all logs on this node.
 
-        A member that has just received a snapshot needs every later entry, or it would need
-        snapshots forever. But these entries must not fill the log until writes are refused.
+        The limit is generous while there is room, because a follower that has just received a
+        snapshot needs every later entry. It drops before the logs grow so large that writes are
+        refused.
         """
         limits = self._limits
         if total <= limits.node_log_bytes_max * 3 // 4:

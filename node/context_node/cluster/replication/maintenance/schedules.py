@@ -1,17 +1,14 @@
-"""Decides which shards are flushed and checkpointed now, and how far their logs are truncated.
+"""Decides when each shard writes its changes to its database (a *flush*), when that database is
+checkpointed, and how far the shard's Raft log is truncated.
 
-Flushes are spread so that writers wait as little as possible. A flush holds the event loop while it
-writes its rows. Shards that became busy together would all be due together, and every write would
-wait for all of them. Therefore each round flushes only as many shards as necessary for each to have
-its turn within `age_s`, the oldest first. Invariant: changes that are `age_s` old or `bytes_max`
-large are due.
+A flush blocks the event loop, so writes would stall if all shards flushed together. Each round
+therefore flushes only a few shards, the oldest changes first. Invariant: changes are flushed once
+they are `age_s` old or reach `bytes_max`.
 
-Checkpoints are spread so that the disk has a small steady load instead of peaks. A checkpoint
-writes and syncs a database's WAL, and all commits wait for the disk in the meantime. Shards with
-similar load would all be due at the same moment. Therefore, from half of `bytes_max` on, databases
-take turns: one turn for each half of `bytes_max` by which the WALs grow together, which is just
-often enough. Nodes with the same shards take their turns at different moments. Invariant: a
-database with `bytes_max` in its WAL is due.
+A checkpoint keeps the disk busy and delays all commits, so checkpoints are spread out too. Whenever
+the WALs together have grown by half of `bytes_max`, the largest is checkpointed if it has at least
+that size. Different nodes do this at different moments. Invariant: a WAL that reaches `bytes_max`
+is checkpointed.
 
 A log is never truncated beyond the fsynced state (P7). Below that, a leader keeps entries that its
 followers still need, because a follower that finds them gone needs a whole snapshot.
@@ -31,12 +28,12 @@ WAL_SHARE = 0.25
 """Maximum total size of the WALs, as a share of the size of their databases."""
 
 KEPT_ENTRIES = 256
-"""Number of entries that a group with several members keeps, so that the next leader can serve
-followers that are slightly behind."""
+"""Number of applied entries that a replica keeps when it truncates its Raft log, so that as a
+leader it can update slightly lagging followers without a snapshot."""
 
 KEPT_BYTES = 1 << 20
-"""Approximate size limit of the log entries kept for lagging followers. Without it, `KEPT_ENTRIES`
-file chunks would fill the log."""
+"""Approximate size limit of the log entries that are kept for lagging followers. A limit on their
+number is not enough, because entries with uploaded files are large."""
 
 
 class FlushSchedule:
@@ -46,12 +43,15 @@ class FlushSchedule:
     def __init__(self, age_s: float, bytes_max: int) -> None:
         self._age_s, self._bytes_max = age_s, bytes_max
         self._share = 0.0
-        """Number of early flushes that are due now to keep the flushes evenly spread."""
+        """Number of shards that should write their changes to disk now, ahead of their deadline, so
+        that the deadlines of many shards do not coincide. Fractions carry over to the next
+        round."""
         self._looked_at = 0.0
 
     def due(self, waiting: Sequence[tuple[float, int]], now: float) -> list[int]:
-        """Return the positions in `waiting` to flush now, the oldest first. Each element describes
-        the unstored changes of one shard: the time of the first one, and their size in bytes."""
+        """Choose the shards that should write their changes to the database now. `waiting` has
+        (time of the oldest unwritten change, unwritten bytes) for each shard. Returns indexes into
+        `waiting`, the oldest first."""
         if not waiting:
             self._share = 0.0
             return []
@@ -88,13 +88,14 @@ class CheckpointSchedule:
         self._phase = phase
         self._seen: dict[int, int] = {}
         self._share = 0.0
-        """Bytes by which the WALs have grown without causing a checkpoint yet. At most one
-        checkpoint's worth is carried over."""
+        """Bytes by which all WALs together have grown towards the next checkpoint. A checkpoint is
+        due when this reaches half the WAL size limit."""
         self._has_begun = False
 
     def due(self, sizes: Mapping[int, int], bytes_max: int) -> list[int]:
-        """Return the shards to checkpoint now, the largest first. `sizes`: WAL size of each
-        shard. `bytes_max`: WAL size at which a database does not wait for its turn."""
+        """Return the shards to checkpoint now, the largest WAL first. `sizes` has each shard's WAL
+        size. A WAL of `bytes_max` or more is always included, and smaller ones are spread over
+        time."""
         grown = sum([self._grown(shard, size) for shard, size in sizes.items()])
         self._seen = dict(sizes)
         turn = bytes_max // 2

@@ -44,7 +44,8 @@ class Scrub:
         compare: Callable[[Replica], Awaitable[bool]],
     ) -> None:
         self.count = 0
-        """Number of complete scrubs since the start."""
+        """Number of times that all of the node's data has been checked for corruption since the
+        start."""
         self._engine = engine
         self._worker = worker
         self._options = options
@@ -52,7 +53,8 @@ class Scrub:
         self._compare = compare
 
     async def run(self) -> None:
-        """Scrub until cancelled. The stores report the corruption that they find."""
+        """Check all data for corruption at regular intervals, until cancelled. Each database
+        reports any damage itself."""
         interval_s = self._options.interval_s
         await asyncio.sleep(min(FIRST_AFTER_S, interval_s))
         while interval_s:

@@ -1,8 +1,9 @@
-"""Removes the bytes of purged contexts from all files: databases, log and WALs.
+"""Wipes the remains of purged contexts from the node's files, which is called a *vacuum*.
+docs/api/contexts.md promises this within 10 minutes of a purge.
 
-docs/api/contexts.md promises that they leave the files within 10 minutes. The state databases come
-first, a few in each round of maintenance, and the log last: it is rewritten with the entries since
-each shard's turn. Commits wait for the disk while a file is rewritten, so the steps are small.
+Each round of maintenance cleans a few shards' databases and truncates their Raft logs. At the end,
+the shared log file is rewritten with the few entries that remain. The steps are small, because
+writes have to wait for the disk during each.
 """
 
 import asyncio
@@ -16,11 +17,12 @@ from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 
 STEP_S = 0.01
-"""Time budget of one step. At least one shard is always processed."""
+"""Time budget for one step of wiping purged data from the disk. A step always cleans at least one
+shard."""
 
 STEPS_MAX = 32
-"""Approximate maximum number of steps of a vacuum. With many shards, each step processes more of
-them."""
+"""Approximate maximum number of steps in which purged data is wiped from all shards. A node with
+many shards cleans several in each step."""
 
 
 class Vacuum:
@@ -41,7 +43,7 @@ class Vacuum:
         step_bytes: Callable[[], int],
     ) -> None:
         self.count = 0
-        """Number of vacuums since the start."""
+        """Number of times that purged data has been wiped from the node's files since the start."""
         self._engine = engine
         self._worker = worker
         self._loop = loop
@@ -54,8 +56,9 @@ class Vacuum:
         self._shards_per_step = 0
         self._is_complete = True
         self._has_skipped = False
-        """Whether the last vacuum skipped a failed replica or log. Another attempt would fail too;
-        the next start of the node repeats it."""
+        """Whether the last vacuum may have left purged data on disk, because a replica or the log
+        had failed. A retry would fail too, so the vacuum is repeated only at the node's next
+        start."""
         # With two concurrent steps, one could find no shards left and rewrite the log before the
         # other has truncated it.
         self._lock = asyncio.Lock()
@@ -78,11 +81,12 @@ class Vacuum:
 
     @property
     def is_clean(self) -> bool:
-        """Whether no file holds bytes of a purged context, as far as known since the start."""
+        """Whether all purged contexts that this process knows of have been wiped from the node's
+        files."""
         return not (self.is_due or self._has_skipped or self._engine.is_failed)
 
     async def run(self) -> None:
-        """Run a complete vacuum now."""
+        """Wipe purged data from all of the node's files now, without the usual delay."""
         async with self._lock:
             self._begin()
             while self.is_under_way:
