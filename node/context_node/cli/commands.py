@@ -35,7 +35,7 @@ DEV_LISTED = (
     *("host", "port", "data_dir", "api_keys_file", "default_model", "default_token_budget"),
     *("compactor_keys_dir", "embeddings_model", "log_level"),
 )
-"""The settings in `dev --help`."""
+"""The settings that `contextstore dev --help` lists. The command accepts all other settings too."""
 
 
 class LazyCommand(NamedTuple):
@@ -43,7 +43,7 @@ class LazyCommand(NamedTuple):
 
     name: str
     location: str
-    """`module:attribute`, relative to this package."""
+    """Where to import the command from, as `module:attribute` relative to this package."""
     summary: str
     """The command's line in `contextstore --help`."""
 
@@ -251,6 +251,7 @@ def _start_gateway(upstream: str, settings: Settings) -> None:
     other."""
     if not settings.port or settings.tls_cert_file:
         raise CannotStart("--upstream needs a fixed port without TLS. Run `contextstore gateway`.")
+    # A node may listen on a wildcard address, but the gateway needs a real one to connect to.
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
     url = f"http://{f'[{host}]' if ':' in host else host}:{settings.port}"
     command = ["gateway", "--upstream", upstream, "--url", url, "--exit-with-stdin"]

@@ -293,8 +293,8 @@ def context_lines(contexts: list[ContextInfo]) -> Iterator[str]:
 
 
 def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[int] = ()) -> str:
-    """Format a message under a title line. `siblings` are the seqs of the message and of its
-    alternatives on other branches."""
+    """Format a message for the terminal: a line with its role, seq and time, then its content. If
+    it was edited or regenerated, `siblings` has the seqs of all its versions."""
     role = safe(message["role"])
     title = click.style(role, fg=COLOURS.get(role, "magenta"), bold=True)
     # Items that the store adds to a window, such as summaries, have no seq.
@@ -384,8 +384,8 @@ def window_title(window: dict[str, Any]) -> str:
 
 
 def window_texts(window: dict[str, Any], is_unfolded: bool) -> Iterator[str]:
-    """Format each message of a window. If the window has an `explanation`, add notes on the
-    messages that were left out or changed."""
+    """Format each message of a window for the terminal. If the window was requested with
+    `--explain`, also yield notes on the messages that were left out or changed."""
     for name in ("instructions", "tools"):
         if window.get(name):
             size = click.style(counted(window[f"{name}_tokens"], "token"), dim=True)
@@ -401,8 +401,9 @@ def window_texts(window: dict[str, Any], is_unfolded: bool) -> Iterator[str]:
 
 
 def explanation_text(found: dict[str, Any], following: dict[str, Any] | None = None) -> str:
-    """Explain when and why a range of messages was left out of the window or changed. `following`
-    is the window's next item, which may be the summary of that range."""
+    """Format one line of `window --explain`, such as "#3 to #9: left out, because the window was
+    full". `found` describes the range of messages. `following` is the next message in the window,
+    which may be their summary."""
     first, last = found["from_seq"], found["to_seq"]
     messages = f"#{first}" if first == last else f"#{first} to #{last}"
     text = f"── {messages}: {STATES.get(found['state'], found['state'])}"
@@ -440,8 +441,8 @@ class Printer:
         self._shown = ""
 
     def switch(self, event: dict[str, Any]) -> None:
-        """Print a divider for a switch to another branch. `event` is the stream's `branch`
-        event."""
+        """Print a divider when the followed chat switches to another branch, for example because
+        its user edited an earlier message."""
         keep_seq = event["keep_seq"]
         text = "── another branch, " + (f"after #{keep_seq}" if keep_seq else "from the beginning")
         click.echo(("\n\n" if self._shown else "") + click.style(text, dim=True), nl=False)

@@ -59,8 +59,8 @@ async def open_archive(
 
 
 def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options for the archive to a command. The URI has no flag, because process lists show
-    flags."""
+    """Add the options `--archive-postgres-file` and `--archive-schema` to a command."""
+    # There is no flag for the URI itself, because process lists would show its password.
     file = click.option(
         "--archive-postgres-file",
         type=click.Path(path_type=Path),

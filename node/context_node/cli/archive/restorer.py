@@ -50,23 +50,26 @@ class RestoreReport:
     present: int = 0
     """Number of contexts that an earlier, interrupted run had already restored."""
     messages: int = 0
-    """Messages sent by this run."""
+    """Number of messages that this run of the restore has uploaded to the cluster."""
     size_bytes: int = 0
     older: int = 0
-    """Purged contexts that were skipped, because a newer context has the same id."""
+    """Number of archived contexts that were not restored, because they were permanently deleted and
+    a newer context has reused their id."""
     cut: int = 0
-    """Contexts whose newest messages had not reached the archive."""
+    """Number of contexts that were restored without their newest messages, because those had not
+    reached the archive."""
     policies: int = 0
     erased: dict[str, list[int]] = field(default_factory=dict)
-    """The seqs of the messages that were erased again, by context id. `[0]` means that the whole
-    context had been purged, and was not restored."""
+    """The data that the restore kept erased although the archive still had it: the seqs of the
+    messages, by context id. `[0]` means that the whole context was left out."""
     failed: set[str] = field(default_factory=set)
-    """The ids of failed contexts."""
+    """The ids of the contexts that could not be restored, or that differ from the archive
+    afterwards."""
 
 
 class VerifiedTotals:
-    """The totals of a verification. The digest covers the id and history digest of each context,
-    ordered by id."""
+    """Counts the contexts, messages and bytes that were found equal to the archive after a restore,
+    and computes one hash over them all. Contexts must be added in order of id."""
 
     def __init__(self) -> None:
         self.contexts = self.messages = self.size_bytes = 0
@@ -92,8 +95,9 @@ class Restorable:
     window: WindowRecord
     last_seq: int
     unsealed: Mapping[int, CopiedMessage]
-    """The first message that was still streaming and all later messages, by seq. The archive stores
-    these in the context's record instead of the messages table."""
+    """The newest messages, by seq, if an answer was still streaming when the context was archived:
+    that answer and everything after it. The archive keeps these in the context's own row, not in
+    the messages table."""
     preamble: bytes = b""
     """The context's instructions and tools, in their stored encoding."""
 
@@ -126,7 +130,8 @@ async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restor
 
 
 class Restorer:
-    """One run of a restore. Call `check_target`, `policies`, `run` and `verify`, in this order."""
+    """Restores a Postgres archive into a cluster. Call `check_target`, `policies`, `run` and
+    `verify`, in this order."""
 
     def __init__(
         self,
@@ -184,6 +189,7 @@ class Restorer:
     async def verify(self, progress: ProgressBar) -> VerifiedTotals:
         """Compare all restored histories with the archive. A context that differs counts as
         failed. Raises `ArchiveError`."""
+        # Contexts in which the restore has erased data are meant to differ from the archive.
         totals, left_out = VerifiedTotals(), {*self.report.failed, *self.report.erased}
 
         async def count(row: ArchivedContextRow, compared: Awaitable[Comparison]) -> None:
@@ -223,8 +229,8 @@ class Restorer:
     async def _newest(
         self, rows: AsyncIterator[ArchivedContextRow]
     ) -> AsyncIterator[ArchivedContextRow]:
-        """Yield only the newest archived context for each id. Older contexts with that id were
-        purged, but the purge had not reached the archive."""
+        """Yield only the newest archived context for each id. An id occurs twice if a context was
+        deleted and created again, and the deletion never reached the archive."""
         self.report.older, newest = 0, ""
         async for row in rows:
             if row.id == newest:
@@ -281,8 +287,8 @@ class Restorer:
         self.report.cut += completion.is_rebuilt
 
     async def _batches(self, context: Restorable, copy: ContextCopy) -> AsyncIterator[RowBatch]:
-        """Yield the messages and files of a context in batches, at least one. Raises
-        `ContextFailed`."""
+        """Read a context's messages and files from the archive, and yield them in batches for
+        upload. An empty context yields one empty batch. Raises `ContextFailed`."""
         row = context.row
         if not context.last_seq:
             yield RowBatch()
@@ -312,6 +318,7 @@ class Restorer:
         )
         if damaged := [seq for seq, message in page.items() if not message.body]:
             raise ContextFailed(f"Message {damaged[0]} is damaged in the archive. {_REPAIR}")
+        # The page ends at its first gap, which the next call then reports.
         whole = [page[seq] for expected, seq in enumerate(page, first) if seq == expected]
         if not whole:
             raise ContextFailed(

@@ -42,12 +42,12 @@ from contextstore import AsyncStore, NotFound, ServerError, Unavailable
 
 FINDINGS_MAX = 1_000
 AGAIN_S = 3.0
-"""Delay before archived contexts that the cluster lacks are checked again. A purge takes a moment
-to reach the archive."""
+"""Seconds to wait before rechecking contexts that are in the archive but not in the cluster. They
+may just have been deleted, which takes a moment to reach the archive."""
 
 SUSPECTS_MAX = 10_000
-"""Maximum number of apparently left-over contexts to check again. A purge in progress would not
-explain more, so the rest are reported at once."""
+"""Maximum number of contexts to recheck because they are in the archive but not in the cluster. Any
+further such contexts are reported at once, since recent deletions would not explain so many."""
 
 LATE = "not archived yet"
 
@@ -84,7 +84,7 @@ class VerifyReport:
 
 
 class Verifier:
-    """One run of `archive verify`."""
+    """Compares a cluster's contexts with its Postgres archive, for the command `archive verify`."""
 
     def __init__(
         self,
@@ -141,8 +141,9 @@ class Verifier:
             self.report.findings.append(Discrepancy(kind, context_id, what))
 
     async def _left_over(self) -> None:
-        """Check again the archived contexts that the cluster did not list. They may have been
-        created or purged in the meantime; report the others as left over."""
+        """Report the contexts that are in the archive but not in the cluster. Each is looked up
+        once more after a pause, because it may have been created or deleted during the
+        comparison."""
         if not self._suspects:
             return
         await asyncio.sleep(AGAIN_S)
@@ -190,8 +191,9 @@ class Verifier:
             await self._files(row, upto)
 
     async def _check_position(self, view: dict[str, Any], row: ArchivedContextRow | None) -> None:
-        """Report a context's messages that are not archived yet, and an archive that has fewer
-        messages than it confirmed to the cluster."""
+        """Compare a context's number of messages in the cluster (`view`) and in the archive
+        (`row`). Reports the messages that still wait to be copied, and those that were copied but
+        are now missing."""
         context_id, incarnation = view["id"], int(view["incarnation"])
         upto = int(view["archived_seq"])
         late = int(view["last_seq"]) - upto
@@ -243,8 +245,8 @@ class Verifier:
         return found is not None and found["revision"] == read_meta(record).revision
 
     async def _count_unsealed(self, row: ArchivedContextRow, after: int, last: int) -> int:
-        """Count the messages in (`after`, `last`] that the archive stores in the context's record,
-        because they are streaming or follow a streaming message."""
+        """Count the messages in (`after`, `last`] that are archived inside the context's own row. A
+        streaming answer and the messages after it are kept there until the answer is final."""
         with suppress(ArchiveError, *MALFORMED):
             if (record := await self._archive.record(row)) and read_unsealed(record):
                 meta = read_meta(record)
@@ -254,10 +256,12 @@ class Verifier:
     async def _unreadable(
         self, context_id: str, incarnation: int, upto: int, failure: Exception
     ) -> None:
-        """Report a history that the cluster did not return, unless the context was purged.
+        """Report that a context's messages could not be downloaded from the cluster, unless the
+        context has been permanently deleted.
 
-        The reason can be a missing message in the archive, from which the cluster reads trimmed
-        messages."""
+        Also reports gaps in the archive. They can be the cause, because the cluster reads old
+        messages from there.
+        """
         present = await find_context(self._client, context_id)
         if present is None or int(present["incarnation"]) != incarnation:
             return
@@ -270,8 +274,9 @@ class Verifier:
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
 
     async def _stray(self, stray: Stray) -> None:
-        """Report archived messages that belong to no context or lie beyond its end. Messages that
-        were appended or erased during the check are not reported."""
+        """Report messages that exist only in the archive, because the cluster lacks their context
+        or has fewer messages in it. Differences caused by a concurrent append or erasure are
+        ignored."""
         found = await find_context(self._client, stray.id)
         if found is not None and int(found["incarnation"]) != stray.incarnation:
             found = None
@@ -316,7 +321,8 @@ class Ranges:
 
 @dataclass(slots=True)
 class Comparison:
-    """The result of `compare_messages`."""
+    """The result of comparing one context's messages in the cluster with their copies in the
+    archive."""
 
     messages: int = 0
     """The number of compared messages."""
@@ -324,9 +330,10 @@ class Comparison:
     missing: Ranges = field(default_factory=Ranges)
     """Messages that the archive does not have."""
     differing: Ranges = field(default_factory=Ranges)
-    """Messages with different bytes."""
+    """The seqs of the messages whose content differs between the cluster and the archive."""
     patched: Ranges = field(default_factory=Ranges)
-    """Messages that differ only in their metadata, as they do until a patch is archived."""
+    """The seqs of the messages that differ between cluster and archive only in their metadata. This
+    is normal for a moment after a client has changed the metadata."""
     newer: int = 0
     """Number of messages in the cluster after the compared range."""
     digest: bytes = b""
@@ -367,6 +374,8 @@ async def compare_messages(
             if body and seq in patches:
                 body = patched_body(body, patches[seq])
             body = await _with_references(archive, context_id, incarnation, body)
+            # The archive notes hidden messages in the context's row, so their own rows lack this
+            # mark.
             if line.endswith(HIDDEN):  # The record of the context says that.
                 line = line.removesuffix(HIDDEN) + b"}"
             if body != line:

@@ -49,7 +49,8 @@ from context_node.server.exits import CannotStart, WorkFailed
 from context_windows.window.items import timestamp
 
 LACKS_FILES = 3
-"""Exit code for a backup that is stored and can be restored, but lacks corrupt files."""
+"""The exit code for a backup that can be restored, but had to leave out attached files because they
+were corrupt in the cluster."""
 
 OTHERS_NAMED_MAX = 5
 
@@ -483,5 +484,6 @@ def _contents(manifest: Manifest) -> str:
 
 
 def _print_result(value: object, sentence: str, *, as_json: bool) -> None:
-    """Print the value as one line of JSON, or else the sentence."""
+    """Print a command's result: `value` as one line of JSON if `as_json` is set, and otherwise
+    `sentence`."""
     click.echo(msgspec.json.encode(value).decode() if as_json else sentence)

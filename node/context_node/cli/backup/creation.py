@@ -170,8 +170,8 @@ class BackupRequest:
         is_full: bool,
         warnings: Sequence[str] = (),
     ) -> Manifest:
-        """Save the records of erasures, then write the backup with a progress bar. Raises
-        `BackupError`."""
+        """Write a backup to `destination`, with a progress bar. The cluster's log of erasures is
+        saved there first, so that no restore brings erased data back. Raises `BackupError`."""
         with ProgressBar("backup", 100, unit="%", quiet=self.quiet) as bar:
 
             def show(done: Progress) -> None:
@@ -195,8 +195,8 @@ class BackupRequest:
 async def save_erasures_of_directories(
     destination: Destination, directories: Sequence[Path], on_notice: Callable[[str], None]
 ) -> int:
-    """Copy the records of erasures from the data directories of stopped nodes to a backup
-    destination. Returns the number of new records."""
+    """Copy the log of erased contexts and messages from the data directories of stopped nodes to
+    the backup storage, so that a restore erases them again. Returns the number of new entries."""
     with (
         _directory_errors(),
         tempfile.TemporaryDirectory() as scratch,

@@ -1,7 +1,8 @@
-"""`contextstore backup restore`: checks a backup, and sends its parts to the shards of a cluster.
+"""`contextstore backup restore`: verifies a backup, and uploads its data to the shards of a
+cluster.
 
-The cluster remembers which backup it restores and how far each shard is. So the command keeps no
-state, and a repeat continues.
+The command keeps no state, because the cluster remembers which backup it is restoring and how much
+each shard has received. After an interruption, running the command again resumes the restore.
 """
 
 import asyncio
@@ -54,13 +55,15 @@ async def restore_backup(
     repeats_erasures: bool,
     quiet: bool,
 ) -> tuple[Manifest, bool]:
-    """Restore the named backup. Returns its manifest, and whether it was already restored.
+    """Restore the backup `name` into a cluster. Returns the backup's manifest, and whether an
+    earlier run had already completed the restore.
 
-    Without a name, this continues the restore that the cluster has begun, or else takes the newest
-    backup. The destination must then hold the backups of only one cluster.
+    Without a name, this resumes the cluster's unfinished restore, or else takes the newest backup.
+    The destination must then hold the backups of only one cluster.
 
-    `archive` is the URI file and the schema of a Postgres archive with further records of erasures.
-    Raises `BackupError`, `ContextStoreError`, and the errors of `open_archive`.
+    With `repeats_erasures`, data that was erased after the backup is erased again. `archive` is the
+    URI file and the schema of a Postgres archive that may list more such erasures. Raises
+    `BackupError`, `ContextStoreError`, and the errors of `open_archive`.
     """
     found = await _call(client, "GET")
     manifest = await _choose(destination, name, found)
@@ -115,9 +118,11 @@ async def cancel_restore(client: AsyncStore, *, quiet: bool) -> bool:
 
 
 async def has_backup(url: str, client: AsyncStore) -> bool:
-    """Return whether the destination has a finished backup, or the cluster has begun a restore.
+    """Return whether there is anything to restore: a finished backup at `url`, or a restore that
+    the cluster has already begun.
 
-    A missing folder counts as empty. A missing bucket or lost manifests raise `BackupError`.
+    A missing local folder counts as empty. Raises `BackupError` for a missing bucket, or if backup
+    data exists but all its manifests are lost.
     """
     if any(shard.backup for shard in (await _call(client, "GET")).shards):
         return True
@@ -141,11 +146,13 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
 async def _erasures(
     client: AsyncStore, destination: Destination, archive_file: Path | None, archive_schema: str
 ) -> KnownErasures:
-    """Collect the records of erasures from the destination, the target cluster and the archive, if
-    configured. The target counts because it may be the cluster that erased the data."""
+    """Find out which contexts and messages were ever erased, so that a restore does not bring them
+    back. Asks the backup storage, the cluster being restored into, and the Postgres archive if one
+    is configured."""
     known, source = KnownErasures(), NodeSource(client)
     manifests = [entry.manifest for entry in await list_entries(destination) if entry.manifest]
     await load_erasures(destination, known, {manifest.cluster_id for manifest in manifests})
+    # The target may be the very cluster that erased the data, and may not have saved that yet.
     origin = await source.origin()
     for shard in range(origin.shards):
         known.add(origin.cluster_id, [one.event async for one in group_events(source, shard)])

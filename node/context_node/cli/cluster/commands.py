@@ -37,11 +37,11 @@ from context_node.server.exits import WORK_FAILED, WorkFailed
 REBALANCE_EVERY_S = 0.3
 DRAIN_POLL_EVERY_S = 0.5
 POLL_EVERY_S = 0.5
-"""Interval of `status --wait` and `--watch`."""
+"""Seconds between two requests for the cluster's state in `cluster status --wait` and `--watch`."""
 
 STUCK_POLLS_MAX = 6
-"""Number of consecutive polls without a possible move after which `drain` gives up and reports the
-reason."""
+"""`cluster drain` stops waiting, and reports why, once more than this many polls in a row find that
+no replica can be moved off the node."""
 
 
 @asynccontextmanager
@@ -157,8 +157,8 @@ async def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str |
 
 
 async def finish_rotation(url: str, key: str | None, file: Path, *, checked: bool) -> None:
-    """Remove the old secret from the file. If `checked`, first check that every node accepts the
-    new one."""
+    """Complete a change of the cluster's shared secret by removing the old secret from `file`. If
+    `checked`, first make sure that every node accepts the new secret."""
     new, *old = _read_secrets(file)
     if not old:
         click.echo(f"{file} has only one secret; there is nothing to finish.")
@@ -379,7 +379,8 @@ async def drain(admin: AdminClient, node: str, no_wait: bool) -> None:
 
 
 async def until_empty(admin: AdminClient, node: str) -> None:
-    """Show the progress of a drain until its end."""
+    """Wait until all replicas have moved off a node, and show a progress bar. Raises `WorkFailed`
+    if they cannot be moved."""
     view = await admin.get_cluster()
     number = find_node_number(node, view)
     total = replicas_on(number, view)
@@ -400,7 +401,8 @@ async def until_empty(admin: AdminClient, node: str) -> None:
 
 
 def replicas_on(number: int | None, view: ClusterView) -> int:
-    """The number of replicas on a node, including those of the system group."""
+    """Count the shard replicas on the node with this number, including the shard with the cluster's
+    metadata."""
     return sum(one.node == number for shard in view.shards for one in shard.replicas)
 
 

@@ -56,7 +56,8 @@ class Exported:
 
 
 class Exporter:
-    """One run of an export."""
+    """Downloads contexts from a node and writes each as one line of JSON, for `contextstore
+    export`."""
 
     def __init__(
         self, client: AsyncStore, out: IO[bytes], progress: ProgressBar, *, concurrency: int = 4
@@ -86,19 +87,19 @@ class Exporter:
         return self.report
 
     async def _all(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield all active contexts. The filter runs here, because the API lists LangGraph's
-        checkpoints only with `status=any`."""
+        """Yield the JSON description of every context that is not deleted."""
+        # Filtered here, because the API lists LangGraph's checkpoints only with `status=any`.
         async for view in list_contexts(self._client, status="any"):
             if view["status"] == "active":
                 yield view
 
     async def _selected(self, selector: Mapping[str, str]) -> AsyncIterator[dict[str, Any]]:
-        """Yield `{"id": …}` for each context that matches the selector. The contexts are downloaded
-        separately, so that each can be retried."""
+        """Yield `{"id": …}` for each context that matches the export's filters, in order of id."""
 
         async def read(chunks: AsyncIterator[bytes]) -> set[str]:
             return {msgspec.json.decode(line)["id"] async for line in lines(chunks)}
 
+        # Only ids are fetched here. Each context gets its own download, which can be retried alone.
         query = urlencode({**selector, "ids_only": "true"})
         ids = await self._client.download(f"/v1/export?{query}", read)
         for context_id in sorted(ids):
@@ -123,8 +124,8 @@ class Exporter:
         )
 
     async def _fetch(self, view: dict[str, Any]) -> Exported:
-        """Fetch the line of one context into a temporary file, so that a lost connection leaves no
-        partial line in the output."""
+        """Download one context into a temporary file, as a line of JSON. Buffering it there keeps a
+        lost connection from leaving half a line in the export."""
         # The list of contexts omits instructions and tools, so the context is read again.
         view = await self._client.request("GET", context_path(view["id"]))
         fields = exported_fields(view)
@@ -152,8 +153,9 @@ async def _spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Export
 
 
 def resume_point(path: Path) -> str:
-    """Remove an incomplete last line and return the id of the last complete line; empty if there is
-    none. Raises `CannotStart` if the file is not an export."""
+    """Prepare the file of an interrupted export for continuing: cut off an incomplete last line,
+    and return the id of the last exported context, or "" if there is none. Raises `CannotStart` if
+    the file is not an export."""
     try:
         with path.open("r+b") as file:
             end = _line_start(file, file.seek(0, os.SEEK_END))

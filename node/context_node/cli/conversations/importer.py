@@ -31,7 +31,8 @@ from context_windows.readers.rows import GOES_BACKWARDS, other_user
 from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 2 << 20
-"""Maximum size of a batch: half of a node's default limit for a body."""
+"""Maximum size of the messages that an import appends in one request. It is half of a node's
+default limit for request bodies."""
 
 PROBLEMS_SHOWN_MAX = 50
 
@@ -49,7 +50,8 @@ class ImportOptions:
     trusts_policies: bool = False
     """Whether to also create the file's policies that send messages to a model or a webhook."""
     keeps_order: bool = False
-    """Whether to accept a conversation whose times go backwards."""
+    """Whether to import messages in the file's order even if their timestamps are out of order.
+    Otherwise such a conversation is refused."""
 
 
 @dataclass(slots=True)
@@ -61,17 +63,19 @@ class ImportReport:
     present: int = 0
     failed: int = 0
     left_out: Counter[str] = field(default_factory=Counter)
-    """Counts the content that was not imported, by a description for the user."""
+    """How often each kind of content was skipped. The keys are descriptions to print for the
+    user."""
     notes: Counter[str] = field(default_factory=Counter)
-    """Counts the decisions made while reading the file, by a description for the user."""
+    """How often the import made each assumption about the file, such as reading the role `bot` as
+    `assistant`. The keys are descriptions to print for the user."""
 
 
 class ImportFailed(Exception):
-    """A conversation was not imported completely. The message explains the solution."""
+    """A conversation was not imported completely. The error's text tells the user what to do."""
 
 
 class Importer:
-    """One import of one file."""
+    """Uploads the conversations of one file to a node, for `contextstore import`."""
 
     def __init__(self, client: AsyncStore, options: ImportOptions, progress: ProgressBar) -> None:
         self.report = ImportReport()
@@ -136,7 +140,9 @@ class Importer:
             await self._client.request("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
-        """Make a branch active, unless the context has more than `count` messages."""
+        """Switch a chat with edited or regenerated messages to the branch that ends at seq `head`.
+        Does nothing if the chat has grown beyond `count` messages, because someone else is then
+        using it."""
         try:
             await self._client.request("PUT", f"{path}/branch", {"head": head, "if_seq": count})
         except Conflict as error:
@@ -175,10 +181,11 @@ class Importer:
         return int(found["last_seq"]), int(found["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
-        """Check that an existing context begins with the file's `messages`, ignoring erased ones.
+        """Check that an existing context holds the same conversation as the file's `messages`,
+        before the import adds to it.
 
-        Raises `ImportFailed` if the last compared message differs, because the file's further
-        messages would not follow from it. Earlier differences are taken as edits, and only counted.
+        Raises `ImportFailed` if the last message that both have differs. Earlier differences are
+        only counted in the report, and erased messages are ignored.
         """
         different: list[int] = []
         last = 0
@@ -192,6 +199,7 @@ class Importer:
                     if not is_same(stored, messages[last - 1]):
                         different.append(last)
             after = page["next"]
+        # The file's further messages must follow from this one. Earlier differences may be edits.
         if last in different:
             raise ImportFailed(
                 f"The context contains another conversation: its message {different[0]} is"
@@ -202,8 +210,8 @@ class Importer:
             self.report.left_out["changes of messages that the store has already"] += len(different)
 
     async def _append(self, path: str, context_id: str, first: int, bodies: list[bytes]) -> None:
-        """Append `bodies` after the first `first` messages. If the node rejects the request as too
-        large, append the batch in halves."""
+        """Append the JSON messages `bodies` to a context, which must have exactly `first` messages
+        so far. If the node rejects the request as too large, send it in halves."""
         body = b'{"if_seq":%d,"messages":[%b]}' % (first, b",".join(bodies))
         key = idempotency_key(context_id, body)
         try:
@@ -262,9 +270,10 @@ def _check_same_user(stored: dict[str, Any], config: dict[str, Any]) -> None:
 
 
 def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
-    """Add `prefix` to a conversation's id. If it is a fork, the id of its source gets the prefix
-    too, so that an erasure in the source still lists the fork."""
+    """Return the conversation with `prefix` before its id. If it was forked from another
+    conversation, its reference to that conversation gets the prefix too."""
     config, metadata = conversation.config, conversation.config.get("metadata")
+    # When a message is erased, this reference finds the forks that may still have a copy.
     if isinstance(metadata, dict) and isinstance(source := metadata.get(FORKED_FROM), str):
         config = {**config, "metadata": {**metadata, FORKED_FROM: prefix + source}}
     return replace(conversation, id=prefix + conversation.id, config=config)
@@ -302,13 +311,15 @@ def batches(
 
 
 def idempotency_key(context_id: str, body: bytes) -> str:
-    """The idempotency key of a batch, the same in every run. `body` includes the position of the
-    batch."""
+    """Derive an append request's idempotency key from its body, so that repeating an import never
+    appends the same messages twice."""
+    # The body includes `if_seq`, so equal messages at different positions get different keys.
     return "import-" + blake2b(context_id.encode() + b"\0" + body, digest_size=20).hexdigest()
 
 
 def is_same(stored: dict[str, Any], given: dict[str, Any]) -> bool:
-    """Whether a stored message equals the message of a file, in any format."""
+    """Return whether a stored message has the same role, content and id as a message in the import
+    file, which may be in any SDK's format."""
     try:
         (message,) = read(given)
     except FormatError:

@@ -1,7 +1,8 @@
-"""Carries named policies from an export to an import.
+"""Exports and imports the named policies that contexts refer to.
 
-The line of a context has the settings of its named policy in `named_policy`, so that any selection
-of lines can be imported. An import creates a missing policy, and never changes an existing one.
+An export has one line per context. Each line repeats its policy's settings in the field
+`named_policy`, so that it can be imported alone. An import creates a missing policy, and never
+changes an existing one.
 """
 
 import asyncio

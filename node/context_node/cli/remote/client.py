@@ -3,8 +3,8 @@
     async with connected(url, key) as client:
         view = await client.request("GET", context_path("chat-1"))
 
-The client's requests go through aiohttp. An import or a restore sends several requests for each
-context. With the client's own HTTP library, they take several times as much CPU time.
+The client is given an aiohttp session, because its default HTTP library takes several times as much
+CPU time. That matters for the many requests of an import or a restore.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -32,14 +32,14 @@ from contextstore import (
 TIMEOUT_S = 60.0
 RETRY_S = 30.0
 HISTORY_RETRY_S = 3.0
-"""Retry budget for the download of one history. It is short, because a command reports a history
-that cannot be read, and continues with the next."""
+"""Seconds for which a failing download of one context's messages is retried. The time is short, so
+that one unreadable context does not hold up the rest."""
 LIST_LIMIT = 200
-"""Number of contexts on one page of a list."""
+"""Number of contexts to request per page from `GET /v1/contexts`."""
 
 REQUEST_ERRORS = (InvalidRequest, NotFound, TooLarge, Conflict, Unavailable, ServerError)
-"""Errors after which a command can continue with another context. After a rejected API key or at
-the key's storage limit, all further requests would fail too."""
+"""The client errors that may concern just one context, so that a bulk command can continue with the
+next. Errors that would fail every request, such as a rejected API key, are not included."""
 
 
 def with_client(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
@@ -147,7 +147,8 @@ async def lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 
 
 async def _check_node(http: aiohttp.ClientSession, url: str) -> None:
-    """Ask once, without retries, so that a wrong URL is reported immediately."""
+    """Check that a Context Store node responds at `url`, or raise `CannotStart`. There are no
+    retries, so a wrong URL is reported immediately."""
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
     try:
         async with http.get(f"{url}/health/live", timeout=timeout, allow_redirects=False) as live:

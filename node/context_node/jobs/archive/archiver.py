@@ -35,23 +35,24 @@ logger = logging.getLogger("contextstore.archive")
 BACKOFF = Backoff(first_s=0.5, max_s=60.0)
 
 SPREAD, SPREAD_MAX_S = 0.8, 5.0
-"""The shards' copy tasks start at staggered times, across the fraction `SPREAD` of the flush
-interval. A longer interval counts as `SPREAD_MAX_S`."""
+"""Shards start their periodic copy to Postgres at staggered times, to spread the load. The starts
+are spread over `SPREAD * min(flush interval, SPREAD_MAX_S)` seconds."""
 
 BATCHES_AT_ONCE = 4
-"""Maximum number of batches that a shard copies in one round. If more is pending, the next round
-begins at once for all shards."""
+"""Maximum number of batches that one shard writes to Postgres before the archiver looks at all
+shards again."""
 
 CAUSES_OF_ONE_SHARD = frozenset({"differs", "fenced"})
-"""The error causes that affect only one shard's rows, so that reconnecting or pausing all shards
-would not help."""
+"""The values of `ArchiveError.cause` that concern only one shard. After such an error, the archiver
+keeps its connection and continues with the other shards."""
 
 LOGGED_MAX = 100
 """Maximum number of error texts remembered to avoid logging duplicates. Postgres may put numbers
 into its errors, so there can be any number of different texts."""
 
 COUNT_EVERY_S = 1.0
-"""How often the backlog is recounted while the archiver backs off after a failure."""
+"""Seconds between updates of the count of unarchived messages, while the archiver waits to retry
+after a failure."""
 
 PING_S = 10.0
 """After this long without a batch the archiver pings Postgres, so that an outage or a changed
@@ -75,11 +76,13 @@ class _Retry:
 
 
 class Archiver:
-    """The archiver of one node. Call `note` for every event; `run` copies until it is cancelled.
+    """Copies new messages to Postgres in the background, for the shards that this node leads.
 
-    It copies those of `shards` that this node leads to `archive`, which it opens and closes.
-    `cluster_id` is called at each connection. `now_ms` returns Unix milliseconds, and `jitter`
-    random numbers in [0, 1). Failures do not raise: they are retried, and `health` reports them.
+    Keep `run` running, and call `note` whenever a context changes. Failures are retried and
+    reported in `health`, never raised.
+
+    The archiver opens and closes `archive`, and calls `cluster_id` at each connection. `now_ms`
+    returns Unix milliseconds, and `jitter` random numbers in [0, 1).
     """
 
     def __init__(
@@ -115,8 +118,8 @@ class Archiver:
         self._retry_at = self._ping_at = 0.0
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Update a shard's backlog after a change to a context. This must be cheap, because it runs
-        for every message."""
+        """Record that a context has changed, so that the change is copied to the archive later.
+        This must be cheap, because it runs for every message."""
         led = self._led.get(replica.shard)
         if led is None:
             return
@@ -154,7 +157,7 @@ class Archiver:
         return sum(len(led.lost) for led in self._led.values())
 
     def _backlogs(self) -> Iterator[Backlog]:
-        """The backlogs of shards that this node still leads; new leaders report the others."""
+        """Yield the queue of unarchived contexts of each shard that this node still leads."""
         for shard, led in self._led.items():
             replica = self._shards.held(shard)
             if replica is not None and replica.leads:
@@ -228,10 +231,12 @@ class Archiver:
         self._turns.clear()
 
     async def _round(self) -> bool:
-        """Start a copy task for each idle shard that this node leads, and collect the finished
-        tasks. Returns whether the next round should begin at once.
+        """Start copying each shard that this node leads to Postgres, unless its last copy is still
+        running, and collect the results. Returns True if the caller should repeat this without a
+        pause.
 
-        Raises a task's error if it may affect all shards and no task wrote anything.
+        A copy's error is raised only if it may affect all shards, such as a lost connection, and no
+        shard could write.
         """
         led = await self._find_led()
         await self._has_new_uri()
@@ -276,8 +281,8 @@ class Archiver:
         return {shard: task.result() for shard, task in done.items() if not task.cancelled()}
 
     def _note_success(self) -> None:
-        """Update the archive's health after a round without errors. Lost messages or a large
-        backlog still make it unhealthy."""
+        """Mark the archive as healthy after copying without errors, unless it has lost messages or
+        is too far behind."""
         if self.health.view.cause not in ("", "hole", "late"):
             logger.info("the archive is connected", extra={"event": "archive_connected"})
         # This is checked before the lag, which it can cause: the messages of these contexts stay
@@ -336,8 +341,9 @@ class Archiver:
             self._retries[shard] = _Retry(again_at, number, str(error))
 
     async def _find_led(self) -> dict[int, Replica]:
-        """Return the shards that this node leads, and scan new ones for their backlog. This works
-        without Postgres, because the backlog matters most while Postgres is down."""
+        """Return the shards that this node leads. If it has just become a shard's leader, first
+        scan that shard for unarchived messages. This needs no Postgres, so the lag is still
+        reported during an outage."""
         # Until a new leader has applied an entry of its own term, it may not know which archive its
         # shard uses.
         led = {

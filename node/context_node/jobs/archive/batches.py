@@ -42,8 +42,9 @@ from context_node.state.shard.context import (
 from context_node.storage.databases.rows import ContextRow
 
 TRIMMED_AT_ONCE = 2_000
-"""Maximum number of archived messages that one batch deletes from the nodes. Lowering `tail_keep`
-can affect millions, and other requests wait during the deletion."""
+"""Maximum number of messages to delete from the nodes' disks at a time, once they are in the
+archive. Other requests wait during a deletion, and millions of messages can become due when the
+setting `tail_keep` is lowered."""
 
 SAMPLED = 4
 """Number of a context's unarchived messages that are read to estimate their total size."""
@@ -55,8 +56,9 @@ class Backlog:
     """The queue of a shard's contexts that wait to be archived. Iterating yields their ids, and
     `messages` and `bytes` are the pending totals.
 
-    `is_behind(meta, archive_epoch)` decides whether a context belongs in the queue. It can do so
-    without new messages, if its settings have changed or archived messages are due for deletion.
+    The callback `is_behind` decides whether a context belongs in the queue. Besides new messages,
+    the reason can be changed settings, or archived messages that are due for deletion from the
+    nodes.
     """
 
     def __init__(
@@ -69,8 +71,9 @@ class Backlog:
         """For each context id: the arrival time of its oldest unarchived message (Unix ms), the
         number of such messages, and their size in bytes."""
         self._sealing: dict[str, int] = {}
-        """For each context id: when its unfinished streaming message times out (Unix ms). Later
-        messages wait for that before they are archived as rows."""
+        """When each context's streaming answer times out (Unix ms), by context id. The context is
+        queued again at that time, because only final messages are written to the archive's messages
+        table."""
 
     def __iter__(self) -> Iterator[str]:
         for context_id in [
@@ -81,8 +84,9 @@ class Backlog:
         return iter(self._waiting)
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Queue a context and count its new messages. `bodies` is empty for other changes. `grown`
-        means that the first body updates a streaming message, which may be counted already."""
+        """Queue a changed context for archiving, and add its new messages (`bodies`, possibly none)
+        to the totals. `grown` means that the first of them is not new, but a streaming answer that
+        got more text."""
         since, messages, size = self._waiting.get(context_id, NOTHING)
         if grown and messages:
             bodies = bodies[1:]
@@ -101,8 +105,8 @@ class Backlog:
 
     @property
     def oldest_ms(self) -> int | None:
-        """Arrival of the oldest pending message (Unix milliseconds), or None. Looks at every
-        context."""
+        """The arrival time (Unix ms) of the oldest message that is not archived yet, or None. Takes
+        time linear in the number of queued contexts."""
         return min(
             (since for since, messages, _ in self._waiting.values() if messages), default=None
         )
@@ -156,13 +160,15 @@ class Backlog:
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """Limits of a batch. A context that is larger is copied in several batches."""
+    """The limits on how much is copied to Postgres in one transaction. A larger context is split
+    over several transactions."""
 
     messages: int = 1_000
-    """Maximum number of messages, and of contexts."""
+    """Maximum number of messages in one write to the archive. It also limits the number of
+    contexts."""
     bytes: int = 8 << 20
-    """Size after which no message is added. A batch is encoded in one step, which blocks the event
-    loop for about 2 µs a message."""
+    """The size in bytes at which a batch for the archive is full. The limit keeps the encoding of a
+    batch, about 2 µs per message, from blocking the event loop for long."""
     tail_keep: int | None = None
     """Number of the newest messages of a context that stay on the nodes; None keeps all."""
 
@@ -188,10 +194,11 @@ class BatchLimits:
 
 
 class ContextFiles(NamedTuple):
-    """The files that a context had when its batch was built."""
+    """The files attached to a context's messages, as listed for copying to the archive."""
 
     key: tuple[str, int]
-    """The context's id and incarnation, which tells apart contexts that reused an id."""
+    """The context's id and its incarnation, a number that distinguishes it from deleted contexts
+    with the same id."""
     changes: int
     """A counter of changes to the context's files, which shows whether to copy them again."""
     sizes: dict[bytes, int]
@@ -205,13 +212,15 @@ class Batch:
     messages: list[ArchivedMessage] = field(default_factory=list)
     contexts: list[ArchivedContext] = field(default_factory=list)
     files: list[ContextFiles] = field(default_factory=list)
-    """The current files of each context in the batch that has ever had a file."""
+    """The attached files to archive with this batch, for each of its contexts that has ever had a
+    file."""
     positions: list[Archived] = field(default_factory=list)
     sizes: dict[str, int] = field(default_factory=dict)
     """The size in bytes of the batch's messages, by context id."""
     bytes: int = 0
     trimmed: int = 0
-    """Number of messages that the nodes delete once this batch is recorded."""
+    """Number of old messages that the nodes will delete from their own disks once this batch is in
+    the archive."""
 
     def is_full(self, limits: BatchLimits) -> bool:
         """Whether the batch takes no more messages."""
@@ -225,8 +234,11 @@ class Batch:
     def add(
         self, replica: Replica, context: Context, limits: BatchLimits, again: int | None
     ) -> None:
-        """Add a context's next unarchived messages. If the context is being copied again because
-        the archive lost rows, `again` is the last seq that the archive has."""
+        """Add a context's next unarchived messages to the batch.
+
+        `again` is normally None. If the archive has lost messages, it is the last seq still there,
+        and copying restarts after that seq.
+        """
         meta, epoch = context.meta, replica.machine.archive_epoch
         held = archived_upto(meta, epoch) if again is None else again
         # Revision 0 sends everything again, because a new or damaged archive may lack any of it.
@@ -289,11 +301,12 @@ async def next_batch(
     again: Mapping[str, int],
     on_idle: Callable[[str], None],
 ) -> Batch:
-    """Build a shard's next batch from the contexts in `waiting`, in that order.
+    """Collect the next messages to write to the archive from the contexts in `waiting`, in that
+    order, until the batch is full.
 
-    `again` maps the contexts whose rows the archive has lost to the last seq that it still has.
-    `on_idle` is called for each context that is fully archived. Other tasks may run between two
-    contexts, but never while one is read.
+    If the archive has lost messages of a context, `again` has the seq after which to copy them
+    again. `on_idle` is called with the id of each context that has nothing left to archive. Other
+    tasks may run between two contexts, but never while one is read.
     """
     batch = Batch()
     for context_id in waiting:

@@ -1,8 +1,10 @@
-"""Reads trimmed messages from Postgres, with a small cache.
+"""Reads old messages that the nodes no longer store from the Postgres archive, with a small cache.
 
-A read that cannot be served fails within seconds and delays no other request. A purge or an
-erasure removes its context from the cache, and the caller applies erasures that the archive lacks.
-A missing message is an error, never a shorter history.
+If Postgres is down, a read fails within seconds and delays no other request. A missing message is
+an error, never a shorter history.
+
+Erasing data removes its context from the cache. An erasure takes a moment to reach Postgres, so the
+caller must still redact the messages that it gets.
 """
 
 import asyncio
@@ -24,15 +26,16 @@ logger = logging.getLogger("contextstore.archive")
 
 CACHE_BYTES = 16 << 20
 READ_BYTES = 4 << 20
-"""Maximum size of one query. A page of large messages is read in several."""
+"""Maximum bytes of messages to fetch from the archive in one query. Larger reads take several
+queries."""
 
 WAITING_MAX = 64
 """Maximum number of reads that wait for Postgres. Without a limit they would fill the node's slots
 for requests while Postgres is down, and writes would be refused."""
 
 RETRY_S = 1.0
-"""After a failure, reads are refused without another attempt for this long, because each would wait
-for a timeout."""
+"""For this many seconds after a failed read from Postgres, further reads fail immediately instead
+of each waiting for a timeout."""
 
 
 class ColdReads:
@@ -59,8 +62,8 @@ class ColdReads:
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read messages [first, last] in the given direction; at least one, fewer if they are
-        large. Raises `ArchiveUnavailable`."""
+        """Read a context's messages with seqs in [first, last] from the cache or the archive. The
+        result may stop early, but has at least one message. Raises `ArchiveUnavailable`."""
         wanted = range(last, first - 1, -1) if descending else range(first, last + 1)
         by_seq = self._cached(context_id, incarnation).by_seq
         if kept := [by_seq[seq] for seq in takewhile(by_seq.__contains__, wanted)]:
@@ -157,7 +160,8 @@ class ColdReads:
                 self._is_open = True
 
     def forget(self, context_id: str) -> None:
-        """Remove a context from the cache, and keep running reads from adding it again."""
+        """Remove a context's messages from the cache after an erasure. Reads that are in progress
+        will not cache their results."""
         self._purges += 1
         self._cache.pop(context_id, None)
 
@@ -167,17 +171,16 @@ class ColdReads:
 
 
 class _RecentFailure(ArchiveError):
-    """Refused because another read has just failed."""
+    """A read from the archive was not attempted, because another read failed a moment ago."""
 
 
 def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | None:
-    """Check messages from the archive. Returns the cause and description of a problem, or None.
-
-    Anyone with access to Postgres can write anything there, and messages from there can get into a
-    window and the log.
-    """
+    """Check that messages read from the archive are well-formed, and follow the `wanted` seqs
+    without a gap. Returns the cause and description of a problem, or None."""
     if not found or [one.seq for one in found] != list(wanted[: len(found)]):
         return "hole", "the archive lacks confirmed messages"
+    # Anyone with access to Postgres can edit its rows, and these messages can get into a window and
+    # the Raft log.
     for one in found:
         try:
             read_message(one.seq, one.body, one.info)
@@ -187,7 +190,8 @@ def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | Non
 
 
 class _Cached(NamedTuple):
-    """The cached messages of one context. `incarnation` tells it from a purged one with its id."""
+    """The cached archive messages of one context. The number `incarnation` distinguishes the
+    context from deleted contexts with the same id."""
 
     incarnation: int
     by_seq: dict[int, StoredMessage]

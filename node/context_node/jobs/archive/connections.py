@@ -108,7 +108,8 @@ def usable(given: str) -> str:
 
 @contextmanager
 def uri_errors() -> Iterator[None]:
-    """Convert asyncpg's errors about URIs. Their text quotes the URI, so it is dropped."""
+    """Replace asyncpg's error about a malformed URI with an `ArchiveError`. The original text is
+    dropped, because it may quote the password."""
     try:
         yield
     except ssl.SSLError:
@@ -118,10 +119,10 @@ def uri_errors() -> Iterator[None]:
 
 
 def unchecked_hosts(given: str) -> list[str]:
-    """The remote hosts of a URI whose certificate would not be checked.
+    """Return the remote hosts in a Postgres URI, if the URI's settings skip the verification of
+    their TLS certificates.
 
-    Every name but `localhost` counts as remote. Empty if the URI cannot be parsed: connecting
-    reports that.
+    Every host name except `localhost` counts as remote. An invalid URI gives an empty list.
     """
     try:
         uri = urlsplit(given.strip())
@@ -150,12 +151,10 @@ def read_file(path: Path) -> str:
 
 
 async def _set_session_timeout(connection: Any, statement_timeout_s: float) -> bool:
-    """Set the session's statement timeout and return True. Behind a connection pooler, change
-    nothing and return False.
-
-    A pooler is detected by the process id that it reports, which differs from the session's. The
-    timeout is not a start-up parameter, because poolers reject it there.
-    """
+    """Set the Postgres session's statement timeout and return True. Behind a connection pooler,
+    where sessions are shared, change nothing and return False."""
+    # A pooler reports a process id that differs from the session's. The timeout is not sent as a
+    # start-up parameter, because poolers reject it there.
     asked = await connection.prepare(
         f"SELECT CASE WHEN pg_backend_pid() = {connection.get_server_pid()}"
         f" THEN set_config('statement_timeout', '{round(1000 * statement_timeout_s)}', false) END",
@@ -165,10 +164,10 @@ async def _set_session_timeout(connection: Any, statement_timeout_s: float) -> b
 
 
 async def _nothing_to_reset(_connection: Any) -> None:
-    """A `reset` for asyncpg's pools that does nothing: the default costs a round trip per batch.
+    """Skip asyncpg's reset of a connection that returns to the pool, which would cost a round trip.
 
-    Settings apply to one transaction, or to all users of a connection. Connections with an error
-    are dropped.
+    There is nothing to reset: our settings either end with their transaction or are the same for
+    every caller, and a connection is closed after an error.
     """
 
 

@@ -34,18 +34,19 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.archive")
 
 LOST_AGAIN_MS = 60_000
-"""Interval between checks whether messages that the archive lost have been restored. Only one
-context is checked at a time, because a failed check fails its whole batch."""
+"""If the archive has lost the only copy of some messages, an administrator must restore its rows.
+This is the interval between checks whether they are back."""
 
 FENCED_MAX = 5
-"""How often the archive may reject a leader as outdated in one term before this is an error. A
-leader that was really replaced would have found out by then."""
+"""The archive rejects a shard's writes if it has seen a leader with a newer Raft term. This many
+rejections in one term count as an error, because a leader that was really replaced would have
+stepped down by then."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 TURN_BYTES = 32 << 20
-"""Maximum bytes of files that a shard copies in one attempt. The messages wait for a later attempt
-if more files are left."""
+"""Maximum bytes of attached files that a shard copies to the archive in one step. Messages are
+archived only after all their files, which may take several steps."""
 
 REMEMBERED_MAX = 10_000
 """Maximum number of contexts per shard whose files are remembered as archived. At this limit the
@@ -82,11 +83,14 @@ class LedShard:
     term: int
     backlog: Backlog
     is_scanned: bool = False
-    """Whether all contexts were examined, so that `backlog` is complete."""
+    """Whether the shard has been fully scanned for unarchived messages, so that `backlog` lists
+    them all."""
     is_outdated: bool = False
-    """Whether the backlog is stale, so that the shard must be scanned again."""
+    """Whether the shard must be scanned for unarchived messages again, for example after a
+    restore."""
     former_backlog: Backlog | None = None
-    """The previous backlog, which metrics report until a new scan is complete."""
+    """While the shard is scanned again for unarchived messages, this keeps the old result for the
+    metrics. Otherwise None."""
     again: dict[str, int] = field(default_factory=dict)
     """The contexts to copy again, because the archive lost messages that the nodes still have. Maps
     each id to the last seq in the archive."""
@@ -94,12 +98,14 @@ class LedShard:
     """The ids of contexts with messages that neither the archive nor the nodes have any more, in
     the order in which they are checked again."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """Each context's file change counter when its files were last archived, so that unchanged files
-    are skipped."""
+    """For each context, the value of its counter of file changes when its attachments were last
+    archived. While the counter stays the same, they need not be copied again."""
     missed_ms: int = 0
-    """When a check last found that lost messages were still missing (Unix ms)."""
+    """When the archiver last found messages to be missing from both Postgres and the nodes (Unix
+    ms). It looks for them again `LOST_AGAIN_MS` later."""
     last_erasure: int | None = None
-    """The sequence number of the newest erasure record in the archive. None until it is queried."""
+    """How far the shard's log of erasures is copied to the archive: the number of the last copied
+    entry. None until the archive has been asked."""
     ledger_days: set[int] | None = None
     """The days whose token usage is still to be copied. None until the first copy."""
     may_lack_lineage: bool = True
@@ -108,20 +114,21 @@ class LedShard:
 
     @property
     def reported_backlog(self) -> Backlog:
-        """The backlog to show in metrics. During a scan this is the previous backlog, because the
-        new one is incomplete."""
+        """The shard's unarchived messages, as the metrics should report them. While they are being
+        counted anew, this is the last complete count."""
         return self.backlog if self.former_backlog is None else self.former_backlog
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Count a context's new messages in the backlog, and during a scan in the previous backlog
-        too."""
+        """Queue a changed context for archiving, and count its new messages (`bodies`) as
+        pending."""
         self.backlog.add(context_id, bodies, grown)
+        # The metrics show the former backlog until a running scan is complete.
         if self.former_backlog is not None:
             self.former_backlog.add(context_id, bodies, grown)
 
     def forget(self, context_id: str) -> None:
-        """Remove a context, because everything is archived or it was purged. After a purge, its id
-        can belong to a new context."""
+        """Stop tracking a context for archiving, because it is fully archived or permanently
+        deleted."""
         self.backlog.drop(context_id)
         if self.former_backlog is not None:
             self.former_backlog.drop(context_id)
@@ -148,15 +155,16 @@ class Copier:
         self._health = health
         self._archive, self._limits, self._now_ms = archive, limits, now_ms
         self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
-        """The term, archive id and rows of the last copy of the named policies, to detect
-        changes."""
+        """The named policies as they were last written to the archive, as (Raft term, archive id,
+        rows). They are written again only if one of the three changes."""
         self._fenced: dict[int, tuple[int, int]] = {}
-        """For each shard: the last term in which the archive rejected this leader as outdated, and
-        how often it did."""
+        """Counts the writes that the archive rejected because it knows a newer leader. Maps each
+        shard to (this node's Raft term, rejections in that term)."""
 
     async def turn(self, replica: Replica, led: LedShard) -> TurnResult:
-        """Copy one batch of a shard and erase its purged contexts. May set `led.is_outdated`.
-        Raises `ArchiveError`."""
+        """Copy a shard's next batch of changes to the archive, including erasures and token usage.
+        Sets `led.is_outdated` if the shard must be scanned for unarchived messages again. Raises
+        `ArchiveError`."""
         try:
             if replica.machine.archive_id != self.archive_id:
                 await self._use_archive(replica)
@@ -166,6 +174,8 @@ class Copier:
                 return TurnResult(has_more=True)
             if replica.shard == SYSTEM_SHARD:
                 return await self._copy_policies(replica, led)
+            # A restore repeats past erasures only at its end, so until then the shard may hold
+            # erased data.
             if replica.machine.restore.is_running:
                 return TurnResult()
             recorded = await self._copy_erasures(replica, led)
@@ -219,6 +229,8 @@ class Copier:
     async def _copy(self, replica: Replica, led: LedShard) -> TurnResult:
         # abs(): the clock may have been set back.
         is_due = abs(self._now_ms() - led.missed_ms) >= LOST_AGAIN_MS
+        # Only one context with lost messages is tried at a time, because it may fail the whole
+        # batch.
         asked = next(iter(led.lost), None) if is_due else None
         waiting = [
             context_id
@@ -271,7 +283,8 @@ class Copier:
         contexts: list[ArchivedContext],
     ) -> None:
         """Handle messages that the archive has lost. If the nodes still have them, they are copied
-        again. Otherwise the context is neither copied nor trimmed until its rows are restored."""
+        again. Otherwise archiving stops for that context until an administrator restores its rows
+        in Postgres."""
         self._health.count(error.cause)
         if not error.held.keys() <= led.lost.keys():
             logger.error("%s", error, extra={"event": "archive_messages_missing"})
@@ -320,7 +333,8 @@ class Copier:
         return bool(purged)
 
     async def _copy_erasures(self, replica: Replica, led: LedShard) -> TurnResult:
-        """Copy the next records of erasures to the archive, so that a restore can repeat them."""
+        """Copy new entries of the shard's log of erasures to the archive. A restore uses them to
+        keep erased data from coming back."""
         # The queries below see only records that have reached the shard's database.
         if replica.machine.changes.audit:
             await replica.flusher.stored()
@@ -362,9 +376,9 @@ class Copier:
         return TurnResult(has_written=True)
 
     async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:
-        """Copy a batch's files to the archive. Returns False if the batch must wait, because more
-        files are left or a file was just removed. Raises `Unavailable` if object storage is
-        down."""
+        """Copy attached files to the archive, ahead of their messages. Returns False if the
+        messages cannot be written yet, because `TURN_BYTES` was reached or a file was erased
+        meanwhile. Raises `Unavailable` if object storage is down."""
         left = TURN_BYTES
         for key, _, sizes in files:
             for digest in await self._archive.add_files(replica.shard, led.term, key, sizes):

@@ -22,7 +22,8 @@ class ArchiveError(Exception):
 
 
 class Fenced(ArchiveError):
-    """A leader with a later term has written for this shard: this leader has been replaced."""
+    """The archive rejected a write, because a newer Raft leader of the shard has already written to
+    it."""
 
     def __init__(self, shard: int) -> None:
         super().__init__("fenced", f"a newer leader of shard {shard} writes to the archive")

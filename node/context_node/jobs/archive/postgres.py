@@ -73,7 +73,8 @@ class PostgresOptions:
 
 
 class Postgres:
-    """The archive of one cluster. Call `open` first and `close` at the end."""
+    """Reads and writes one cluster's archive in Postgres. Call `open` first and `close` at the
+    end."""
 
     def __init__(self, options: Callable[[], PostgresOptions]) -> None:
         """`options` is called at every `open`, so that a new password needs no restart. It may
@@ -84,15 +85,16 @@ class Postgres:
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
         self._likely_new: dict[int, tuple[int, str]] = {}
-        """The shards whose last batch met no existing rows, so that the next batch can try the fast
-        path. Each value is the Raft term and the transaction id of that last batch."""
+        """The shards whose last write found none of its messages already in Postgres. Their next
+        write tries a faster INSERT that does not handle duplicates. Each value is the Raft term and
+        the transaction id of that last write."""
 
     async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
-        """Connect and migrate the schema to this version. With `only_reads`, only check that it
-        belongs to this cluster.
+        """Connect to Postgres, check that the archive belongs to this cluster, and create or
+        migrate its tables unless `only_reads` is set.
 
-        Returns the archive's id, which is stored in its tables and copied with them. Raises
-        `ArchiveError`; `open` may then be called again.
+        Returns the archive's unique id. Raises `ArchiveError`, after which `open` may be called
+        again.
         """
         await self.close()
         options = self._options()
@@ -209,10 +211,12 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> bool:
-        """Write a batch in one statement. This fast path requires that all its messages are new.
+        """Try to archive a batch of new messages with a single SQL statement, which is faster than
+        `_put`.
 
-        Returns False, and writes nothing, if the batch is out of order or changes messages, if some
-        rows exist after all, or if another transaction has written for the shard since `raised_by`.
+        Returns False, and writes nothing, if the batch is out of order, changes older messages, or
+        has rows that already exist. It also does so if the transaction `raised_by` is no longer the
+        last that wrote for this shard.
         """
         joined = joined_columns(messages, contexts)
         if joined is None or any(one.patched or one.erasures for one in contexts):
@@ -277,9 +281,9 @@ class Postgres:
             )
 
     async def _put_messages(self, connection: Any, messages: Sequence[ArchivedMessage]) -> bool:
-        """Insert the messages that the archive lacks, and return whether any existed already.
-        Existing rows come from an unrecorded earlier write, and raise `ArchiveError` if they
-        differ."""
+        """Insert the messages that the archive lacks, and return whether any were there already, as
+        after a retry or a change of leader. Raises `ArchiveError` if an existing row has different
+        content."""
         columns = message_columns(messages)
         done = await connection.execute(self._sql(sql.PUT_MESSAGES), *columns)
         if done == f"INSERT 0 {len(messages)}":
@@ -298,8 +302,8 @@ class Postgres:
     async def write_policies(
         self, shard: int, term: int, policies: Sequence[tuple[str, int, bytes]]
     ) -> None:
-        """Copy named policies, given as (name, generation, packed record). Raises `Fenced`,
-        `ArchiveError`."""
+        """Write named policies to the archive, each as (name, version number, encoded policy).
+        Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             rows = [(name, number, with_digest(data, name)) for name, number, data in policies]
             await connection.executemany(self._sql(sql.PUT_POLICY), rows)
@@ -316,8 +320,9 @@ class Postgres:
             await connection.executemany(self._sql(sql.PUT_LEDGER), storable)
 
     async def backfill_lineage(self, shard: int, rows_max: int, bytes_max: int) -> bool:
-        """Fill in the branch and fork columns for some contexts that version 0.2 archived without
-        them. Returns whether there were any. Raises `ArchiveError`."""
+        """Upgrade a batch of the context rows that release 0.2 archived, by filling in the newer
+        columns about branches and forks. Returns False if no such rows were left. Raises
+        `ArchiveError`."""
         # This needs no fence, because it derives columns from the same revision of their own row.
         async with self._statement() as connection:
             statement = self._sql(sql.WITHOUT_LINEAGE)
@@ -337,7 +342,8 @@ class Postgres:
             return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
-        """Copy records of erasures. Raises `Fenced`, `ArchiveError`."""
+        """Write audit events about erased contexts and messages to the archive, so that a restore
+        can erase them again. Raises `Fenced`, `ArchiveError`."""
         rows = [
             (number, one.at_ms, one.subject, one.seq, with_digest(_encode(one), one.subject))
             for number, one in events
@@ -346,7 +352,8 @@ class Postgres:
             await connection.execute(self._sql(sql.PUT_ERASURES), shard, *zip(*rows, strict=True))
 
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
-        """Erase contexts, given as (id, incarnation). Raises `Fenced`, `ArchiveError`."""
+        """Delete contexts from the archive, with their messages and files. Each is given by its
+        primary key, (id, incarnation). Raises `Fenced`, `ArchiveError`."""
         names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
         async with self._fenced(shard, term) as (connection, _):
             for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
@@ -400,8 +407,8 @@ class Postgres:
         bytes_max: int,
         descending: bool = False,
     ) -> list[StoredMessage]:
-        """Read messages [first, last] in the given direction, until they have `bytes_max` bytes or
-        more; at least one if there is any. Raises `ArchiveError`."""
+        """Read a context's archived messages with seqs in [first, last]. Stops after the message
+        with which their total size reaches `bytes_max`. Raises `ArchiveError`."""
         statement = self._sql(sql.READ_DESCENDING if descending else sql.READ)
         async with self._statement() as connection:
             rows = await connection.fetch(
@@ -447,8 +454,8 @@ class Postgres:
     async def _limited(self, connection: Any) -> AsyncIterator[None]:
         """Run a transaction that Postgres aborts if it is too slow or stays idle.
 
-        A leader that lost power does not close its connection. The next leader would wait for its
-        lock until TCP gives up, by default for two hours.
+        Without the idle limit, a node that lost power in a transaction would keep its locks until
+        TCP gives up, by default for two hours.
         """
         silent_s = min(self._timeout_s, SILENT_S_MAX)
         await connection.execute(
@@ -460,9 +467,8 @@ class Postgres:
 
     @asynccontextmanager
     async def _connection(self) -> AsyncIterator[Any]:
-        """A connection from the pool. After any error it is closed at once, which rolls back.
-        Cancelling or rolling back explicitly would wait again for a server that does not
-        respond."""
+        """Borrow a connection from the pool. If the block raises, the connection is closed at once,
+        which rolls back its transaction without waiting for a server that may be down."""
         if self._pool is None:
             raise ArchiveError("closed", "the archive is not connected")
         async with self._pool.acquire(timeout=self._timeout_s) as connection:

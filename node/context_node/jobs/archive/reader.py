@@ -30,8 +30,8 @@ COMMAND_TIMEOUT_S: Final = 600.0
 """The statement timeout. It is long, because Postgres may have to sort millions of context ids."""
 
 AHEAD_MAX: Final = 100_000
-"""Maximum number of messages to look for after a context's recorded `archived_seq`. Such messages
-are left by one unfinished batch."""
+"""An interrupted write can leave more messages in the archive than their context's row says
+(`archived_seq`). A restore looks for at most this many extra messages per context."""
 
 _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
@@ -39,7 +39,8 @@ _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
 
 class ArchivedContextRow(NamedTuple):
     """A row of the archive's contexts table. The messages up to `archived_seq` are archived.
-    `node_data` is None if it is too large for a listing; `ArchiveReader.record` then fetches it."""
+    `node_data` is the context's encoded state, or None if that is so large that
+    `ArchiveReader.record` must fetch it separately."""
 
     id: str
     incarnation: int
@@ -48,7 +49,8 @@ class ArchivedContextRow(NamedTuple):
 
 
 class Stray(NamedTuple):
-    """Describes archived messages that have no context row, or lie after its `archived_seq`."""
+    """Archived messages that the archive's contexts table does not account for: their context has
+    no row there, or its row counts fewer messages."""
 
     id: str
     incarnation: int
@@ -69,7 +71,8 @@ class ArchiveReader:
     `ArchiveError`."""
 
     def __init__(self, options: PostgresOptions, connections: int) -> None:
-        """`connections`: maximum number of parallel reads of messages. One more lists contexts."""
+        """Set up a reader with up to `connections` Postgres connections for reading messages, plus
+        one for listing contexts."""
         self.cluster_id = ""
         self._options = options
         self._connections = connections
@@ -100,7 +103,7 @@ class ArchiveReader:
             pool.terminate()
 
     async def totals(self, prefix: str = "") -> Totals:
-        """The number of contexts and messages."""
+        """Count the archived contexts whose id starts with `prefix`, and their messages."""
         ((contexts, messages),) = await self._rows(sql.TOTALS, prefix)
         return Totals(contexts, messages)
 
@@ -115,7 +118,7 @@ class ArchiveReader:
             raise ArchiveError("damaged", f"a named policy cannot be read: {error}") from error
 
     async def erasures(self) -> list[AuditEvent]:
-        """The records of all erasures."""
+        """Read the archive's audit events about erased contexts and messages."""
         try:
             return [
                 _event(verified(data, subject) or b"")
@@ -162,25 +165,28 @@ class ArchiveReader:
         return content if sha256(content).digest() == digest else None
 
     async def position(self, context_id: str, incarnation: int) -> int | None:
-        """Query a context's current `archived_seq`. None if the archive lacks the context."""
+        """Return the seq up to which a context's messages are archived, or None if the archive
+        lacks the context."""
         found = await self._value(sql.POSITION, context_id, incarnation)
         return None if found is None else int(found)
 
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
-        """Find messages that have no context row, or lie after its `archived_seq`. This scans the
-        whole table. If you stop early, close the generator (`aclosing`)."""
+        """Find the archived messages whose context has no row in the contexts table, or a row that
+        counts fewer messages. This scans the whole table. If you stop early, close the generator
+        (`aclosing`)."""
         async with self._listed(sql.STRAY, prefix) as rows:
             async for row in rows:
                 yield Stray(*row)
 
     async def newest_seq(self, context_id: str, incarnation: int) -> int:
-        """Return a context's highest seq in the messages table, or 0. It can exceed
-        `archived_seq`."""
+        """Return the highest seq that a context has in the archive's messages table, or 0 if it has
+        none."""
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
     async def last_contiguous_seq(self, row: ArchivedContextRow, last_seq: int) -> int:
         """Return the seq, at most `last_seq`, up to which the archive has a context's messages
-        without a gap. After an unfinished batch it can exceed `archived_seq`."""
+        without a gap. This includes messages from an interrupted write, which `row` does not count
+        yet."""
         whole = row.archived_seq
         for (seq,) in await self._rows(
             sql.SEQS_AFTER, row.id, row.incarnation, whole, last_seq, AHEAD_MAX

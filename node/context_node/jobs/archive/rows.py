@@ -30,8 +30,8 @@ from context_node.state.shard.preamble_changes import encode_preamble
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _BETWEEN, _BETWEEN_RAW = "\x1e", b"\x1e"
-"""The separator for sending many values to Postgres as one text. JSON never contains it unescaped
-(RFC 8259, section 7), and neither does a role."""
+"""The separator, as str and as bytes, for joining many messages or roles into one Postgres
+parameter. It cannot occur in a role, nor unescaped in JSON (RFC 8259, section 7)."""
 _DIGEST_BYTES = 8
 _DAMAGED = CopiedMessage(b"", b"", None)
 # Matches the JSON escape for U+0000, but not an escaped backslash followed by "u0000".
@@ -39,7 +39,8 @@ _NUL = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
 
 
 class ColumnValues(msgspec.Struct, frozen=True, gc=False):
-    """The fields of a message's JSON that have their own column, and its id."""
+    """The fields that the archiver parses from a message's JSON: the message's id, and the values
+    that get their own Postgres columns."""
 
     role: str
     token_count: int
@@ -48,8 +49,9 @@ class ColumnValues(msgspec.Struct, frozen=True, gc=False):
 
 
 class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The internal state archived with a message: its encoded token costs and, if it has a client's
-    id, the record that deduplicates retries."""
+    """The internal data that is archived with a message so that it can be restored exactly. `info`
+    has its encoded token counts. If the client gave the message an id, `id` is the row that detects
+    a repeated append."""
 
     info: bytes
     id: IdRow | None = None
@@ -68,8 +70,9 @@ class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Lineage(NamedTuple):
-    """Tells the SQL views which messages of a context are on its active branch, and which are
-    copies that a fork got from its source."""
+    """Two columns of an archived context for analysts' SQL views. They say which messages are in
+    the chat as its user now sees it, after edits, and which were copied from another chat by a
+    fork."""
 
     active_bounds: str | None = None
     """The active branch as a Postgres array of half-open seq ranges: start, end, start, end. For
@@ -78,8 +81,11 @@ class Lineage(NamedTuple):
 
 
 class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
-    """A row of the archive's contexts table, as of `revision`. Its batch extends the archived
-    messages from seq `held` to `seq`. `metadata` is JSON, and `record` is the encoded context."""
+    """A context's row, ready to be written to the archive's contexts table.
+
+    The archive has the messages up to seq `held` before this write, and up to `seq` afterwards.
+    `metadata` is JSON, and `record` is the context's encoded state at `revision`.
+    """
 
     context_id: str
     incarnation: int
@@ -94,8 +100,9 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     preamble: bytes | None = None
     """The context's encoded instructions and tools. None if the archive already has them."""
     held_revision: int = 0
-    """The lowest revision that the archive must already have, because this row omits the
-    instructions, tools, metadata changes and erasures up to that revision."""
+    """The revision of the context that the archive must already have, or else the write fails.
+    Changes up to that revision (instructions, tools, message metadata and erasures) are not sent
+    again."""
     patched: Sequence[PatchedRow] = ()
     erasures: tuple[Erasure, ...] = ()
     """The erasures of messages that the archive may not have applied yet."""
@@ -126,7 +133,8 @@ def message_row(
 def message_data(
     context_id: str, incarnation: int, seq: int, raw: bytes, node_data: bytes
 ) -> MessageData | None:
-    """The content of a message's `node_data`; None if the row is damaged."""
+    """Verify the checksum of an archived message, and decode its internal column `node_data`.
+    Returns None if the row is damaged."""
     data = verified(node_data, context_id, incarnation, seq, raw)
     try:
         return None if data is None else _message_data(data)
@@ -150,8 +158,9 @@ def read_messages(
 def erased_row(
     context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
 ) -> tuple[str, int, int, int, str, bool, bytes]:
-    """Apply a context's erasures to an archived message, and return the parameters for
-    `schema.CHANGE_MESSAGE`. A damaged row stays damaged, but loses its text."""
+    """Remove the erased content from an archived message, and return the parameters for the UPDATE
+    statement `schema.CHANGE_MESSAGE`. If the row's checksum is wrong, the whole message is
+    blanked."""
     key = context.context_id, context.incarnation, seq
     if (data := message_data(*key, raw, node_data)) is None:
         return *key, 0, "{}", True, b""
@@ -182,9 +191,12 @@ def context_row(
 ) -> ArchivedContext:
     """Build the archive's row for a context whose messages are being copied up to `seq`.
 
-    The archive already has the messages up to `held` and the context as of `held_revision`.
-    `patched` has the later metadata changes. `unsealed` messages may still be streaming, so they
-    are stored inside this row.
+    Args:
+        held: The last seq that the archive already has.
+        unsealed: An answer that is still streaming, and all later messages. They are stored inside
+            this row until they are final.
+        held_revision: The revision of the context that the archive already has.
+        patched: The changes to messages' metadata since that revision.
     """
     meta = context.meta
     is_new = meta.rows.preamble_revision > held_revision
@@ -216,8 +228,8 @@ def context_row(
 
 
 def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Read the active branch and the fork point from an archived context. Both are unknown if the
-    row is damaged."""
+    """Decode from an archived context's row which messages are on its active branch, and which were
+    copied from another chat by a fork. A damaged row gives an empty `Lineage`."""
     record = verified(node_data, context_id, incarnation)
     return Lineage() if record is None else _lineage(read_meta(record))
 
@@ -228,7 +240,8 @@ def _lineage(meta: ContextMeta) -> Lineage:
 
 
 def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...]:
-    """The parameters of `schema.PUT_MESSAGES`."""
+    """Convert messages to one list per column, as parameters for the bulk INSERT
+    `schema.PUT_MESSAGES`."""
     return (
         [one.context_id for one in messages],
         [one.incarnation for one in messages],
@@ -245,11 +258,14 @@ def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...
 def joined_columns(
     messages: Sequence[ArchivedMessage], contexts: Sequence[ArchivedContext]
 ) -> tuple[list[Any], ...] | None:
-    """Build the message parameters of `schema.ADD_BATCH`, as lists with one value per context.
+    """Convert messages to parameters for the fast bulk INSERT `schema.ADD_BATCH`.
 
-    The first list has the seq before each context's first message. The next lists each join one
-    column of its messages into a text. The last has a byte per message, 1 if jsonb cannot store it,
-    or None if jsonb can store them all.
+    The result is seven lists, each with one value per context:
+
+    - the seq before the context's first message;
+    - five lists of texts, in which the messages' JSON, roles, token counts, times and internal
+      data are each joined by a separator;
+    - a byte per message, which is 1 if jsonb cannot store it, or None if jsonb can store them all.
 
     Returns None if the messages are not in the order of the contexts, if a context's messages have
     a gap or do not end at its `seq`, or if a value contains the separator.
@@ -305,7 +321,8 @@ def held_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...]:
 
 
 def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[Any, ...]:
-    """The parameters of `schema.PUT_CONTEXTS`."""
+    """Convert contexts to one list per column, as parameters for the bulk upsert
+    `schema.PUT_CONTEXTS`."""
     return (
         [one.context_id for one in contexts],
         [one.incarnation for one in contexts],
@@ -326,7 +343,8 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """For each context, a JSON array of `last_message_at`, `preview` and `copied_seq`."""
+    """Pack three columns of each context's row into a JSON array, so that they need only one SQL
+    parameter: `last_message_at`, `preview` and `copied_seq`."""
     return [
         msgspec.json.encode(
             (
@@ -340,7 +358,8 @@ def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
 
 
 def patched_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...]:
-    """The parameters of `schema.PUT_PATCHED`."""
+    """Convert the changes to messages' metadata to one list per column, as parameters for the bulk
+    upsert `schema.PUT_PATCHED`."""
     rows = [
         (
             one.context_id,
@@ -356,7 +375,7 @@ def patched_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...
 
 
 def _for_jsonb(raw: bytes) -> str:
-    """Return a JSON text with U+FFFD in place of U+0000."""
+    """Replace U+0000 in a JSON text with U+FFFD, because Postgres cannot store U+0000 in jsonb."""
     return _NUL.sub(lambda found: found[0].replace(b"0000", b"fffd"), raw).decode()
 
 

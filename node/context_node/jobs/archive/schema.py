@@ -170,8 +170,8 @@ BEHIND: Final = """
     LEFT JOIN {schema}.contexts AS held USING (context_id, incarnation)
     WHERE coalesce(held.archived_seq, 0) < given.seq OR coalesce(held.revision, 0) < given.revision
 """
-"""Finds the contexts whose archived seq or revision is lower than expected, and returns their
-archived seqs."""
+"""Detects data that the archive has lost. Given the seq and revision that each context should have
+reached, it returns the contexts that fall short, each with its last archived seq."""
 
 PUT_MESSAGES: Final = """
     INSERT INTO {schema}.messages
@@ -215,8 +215,8 @@ _INSERT_CONTEXTS: Final = """
         created_at, updated_at, node_data, node_preamble, listed
     )
 """
-"""The INSERT for context rows that two statements share. Each replaces `$LISTED` with its parameter
-for `rows.listed_column`."""
+"""The INSERT into the contexts table that `PUT_CONTEXTS` and `ADD_BATCH` share. Each replaces the
+placeholder `$LISTED` with a parameter number."""
 _OR_UPDATE_CONTEXTS: Final = """
     ON CONFLICT (context_id, incarnation) DO UPDATE SET
         archived_seq = greatest(held.archived_seq, excluded.archived_seq),
@@ -237,6 +237,7 @@ _OR_UPDATE_CONTEXTS: Final = """
 """
 PUT_CONTEXTS: Final = _INSERT_CONTEXTS.replace("$LISTED", "$13") + _OR_UPDATE_CONTEXTS
 
+# `allowed` reads from `raised`, so the shard's row in `fences` is locked before any row is added.
 ADD_BATCH: Final = rf"""
     WITH raised AS (
         UPDATE {{schema}}.fences SET term = $13
@@ -281,19 +282,18 @@ ADD_BATCH: Final = rf"""
         (SELECT array_agg(has) FROM behind) AS has
     FROM raised
 """.replace("$LISTED", "$24")
-"""Writes a whole batch of new rows in one statement, which is its own transaction.
+"""Archives a batch of new messages and their contexts in one statement and one round trip.
 
-$1 to $12 are as in `PUT_CONTEXTS`. $13 is the term, and $14 the id of the shard's previous write
-transaction. $15 and $23 are the seqs and revisions that the archive should already have. $16 to $22
-come from `rows.joined_columns`, which joins each column into one text: arrays of rows take a node
-twice as long to build, and are no faster in Postgres.
+- $1 to $12 are the contexts' columns, as in `PUT_CONTEXTS`.
+- $13 is the leader's Raft term, and $14 the id of the shard's previous write transaction. If
+  another transaction has written for the shard since, nothing is written or returned.
+- $15 and $23 are the seqs and revisions that the archive should already have. Contexts that fall
+  short are returned in `behind`, and the batch is not written.
+- $16 to $22 are the messages, from `rows.joined_columns`. Joined texts take a node half as long to
+  build as arrays of rows, and are no slower in Postgres.
 
-It returns no row if another transaction has updated the shard's row in `fences` since. It writes no
-messages or contexts if `behind` lists any.
-
-`allowed` reads from `raised`, so the fence is locked before any row is added. A client that times
-out cannot know whether the statement is still running, so it must run `RAISE_FENCE` before its next
-write. The old statement then has no effect, and cannot bring back erased rows.
+After a timeout, this statement may still be running. The caller must then run `RAISE_FENCE` before
+its next write, so that the old statement has no effect and cannot bring back erased rows.
 """
 
 WITHOUT_LINEAGE: Final = """

@@ -1,10 +1,11 @@
-"""The SQL views for analysts, and the columns and the table that only these views need.
+"""The archive's SQL views for analysts, and the columns and the table that only these views need.
 
-`docs/operating/analytics.md` documents the views. Users' reports depend on them, so a later step
+`docs/operating/analytics.md` documents the views. Users' reports depend on them, so a new release
 may add a column at the end of a view, but never removes or renames one.
 
-The steps are counted apart from `schema.MIGRATIONS`, because they only add. A node of the previous
-release ignores them, and so keeps archiving during a rolling upgrade and after a rollback.
+These scripts only add to the schema, so they do not raise its version as `schema.MIGRATIONS` do. A
+node of the previous release therefore keeps archiving during a rolling upgrade and after a
+rollback.
 """
 
 from typing import Final

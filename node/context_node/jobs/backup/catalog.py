@@ -1,18 +1,18 @@
-"""Lists and verifies the backups in a destination, which has these files:
+"""Lists and verifies the backups in a folder or bucket (the *destination*), which has these files:
 
-    manifests/ID.json    a complete backup; written last
+    manifests/ID.json    describes a complete backup and lists its data files; written last
     running/ID           marks a backup in progress; `prune` cancels it by removing this file
-    progress/ID.json     the objects that an unfinished backup has written or reuses
+    progress/ID.json     lists the data files that an unfinished backup has written or reuses
     damaged/ID           the problems that `verify` found
-    objects/ID/RANDOM    the data that a backup wrote; later backups reuse it
+    objects/ID/RANDOM    a data file that a backup wrote; later backups reuse it
     latest               the id of the backup that began or finished last
-    known                the ids that the last `prune` found
-    abandoned            the ids whose objects may be left after a `prune` of the last backup
+    known                the backup ids that the last `prune` found
+    abandoned            the ids whose data may be left over after all backups were pruned
 
-A store's listings may be incomplete. So ids are also collected from `latest`, `known` and each
-manifest's `seen`, and their files are then requested by name.
+A bucket's listing may omit files. So backup ids are also collected from `latest`, `known` and other
+backups' manifests, and their files are then requested by name.
 
-`survey` checks that a backup's objects exist, and `check_backup` checks their contents.
+`survey` checks that a backup's data files exist, and `check_backup` checks their contents.
 """
 
 import asyncio
@@ -39,7 +39,8 @@ LATEST: Final = "latest"
 KNOWN: Final = "known"
 ABANDONED: Final = "abandoned"
 REQUESTS_MAX: Final = 16
-"""Maximum number of small requests to a destination at once."""
+"""Maximum number of concurrent small requests to the backup storage, such as existence checks and
+deletions."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")
 _ID: Final = re.compile(rf"(\d{{8}}T\d{{6}}Z)-[0-9a-f]{{8}}(?:_({_NAME.pattern}))?")
@@ -47,7 +48,7 @@ _TIME: Final = "%Y%m%dT%H%M%SZ"
 _ROUNDS_MAX: Final = 100
 
 READS_MAX: Final = 4
-"""Maximum number of objects that are read at once."""
+"""Maximum number of data files that are downloaded concurrently to verify a backup."""
 
 
 def manifest_path(backup_id: str) -> str:
@@ -89,7 +90,7 @@ def name_in(backup_id: str) -> str:
 
 
 def writer_of(path: str) -> str:
-    """The id of the backup that wrote an object."""
+    """Return the id of the backup that wrote a data file, given its path `objects/ID/RANDOM`."""
     return path.split("/")[1]
 
 
@@ -150,11 +151,11 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
 
 
 def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
-    """Return the newest finished backup of each cluster, oldest first, except for replaced
-    clusters.
+    """Return the newest finished backup of each cluster that may still be running, oldest first.
 
-    A cluster counts as replaced if another cluster was restored from its backup, and it has made no
-    backup since. `restored` adds the restore of a cluster that may have no backup yet.
+    If cluster B was restored from a backup of A, and A has made no backup since, then A is taken to
+    be gone. Such restores are known from B's backups. Pass `restored` for a B that may have none
+    yet.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
@@ -165,8 +166,12 @@ def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -
 
 
 def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
-    """Return the clusters that `cluster_id` has replaced through a chain of restores. `entries`
-    must be sorted oldest first."""
+    """Return the ids of the former clusters whose data lives on in this cluster. If C was restored
+    from a backup of B, and B from a backup of A, the result for C is {A, B}.
+
+    The chain stops before a cluster that kept making backups after the restore. `entries` must be
+    sorted oldest first.
+    """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest, found = {one.cluster_id: one for one in manifests}, set[str]()
     last = newest.pop(cluster_id, None)
@@ -177,8 +182,9 @@ def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
 
 
 def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | None:
-    """Return the id of the cluster that a restore has replaced. None if that cluster has made a
-    backup since, and so still runs."""
+    """Return the id of the cluster whose backup was restored, if that cluster seems to be gone
+    because it has made no backup since. Otherwise return None. `newest` has each cluster's newest
+    backup."""
     if restore is None or (last := newest.get(restore.cluster_id)) is None:
         return None
     return last.cluster_id if last.started_at_ms <= restore.at_ms else None
@@ -225,11 +231,12 @@ async def checked_entries(destination: Destination) -> list[Entry]:
 
 
 async def find_backup(destination: Destination, name: str | None) -> Manifest:
-    """Return the manifest of the newest finished backup, optionally with a given name or id.
+    """Find the finished backup with this name or id, or the newest if `name` is None, and return
+    its manifest.
 
-    Raises `BackupRefused` if there is none, or if its manifest is damaged or unsupported; an older
-    backup is never chosen instead. Without a name, it also refuses to choose among several
-    clusters. Raises `BackupFailed` if the destination cannot be read.
+    Raises `BackupRefused` if there is no such backup, if its manifest is unreadable, or if no name
+    is given although several clusters have backups here. Raises `BackupFailed` if the storage
+    cannot be read.
     """
     entries = await checked_entries(destination)
     if name is None and len(newest := newest_of_clusters(entries)) > 1:
@@ -245,6 +252,7 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
     if not finished:
         raise BackupRefused(f"Backup {named[-1].name} in {destination.url} is unfinished.")
     entry = finished[-1]
+    # An older backup is never chosen instead, because restoring it would silently lose data.
     if entry.manifest is None:
         assert entry.problem is not None
         raise type(entry.problem)(f"Backup {entry.name} cannot be read: {entry.problem}")
@@ -255,16 +263,18 @@ class Survey(NamedTuple):
     """An inventory of a destination's backups and data files."""
 
     entries: list[Entry]
-    """The backups, oldest first. A backup with missing objects has a `problem`."""
+    """The backups, oldest first. If a backup's data files are missing, its `problem` says so."""
     objects: dict[str, int]
-    """The size of each data file, by path. These were listed before the backups were."""
+    """The size in bytes of each data file in the backup storage, by path."""
     folders: set[str]
     """The ids of the backups that wrote the listed data files."""
 
 
 async def survey(destination: Destination) -> Survey:
-    """List a destination's backups, and check that their objects exist, without reading them.
-    Raises `BackupError`, including when there are objects but no manifest at all."""
+    """List the backups in a folder or bucket, and check that their data files exist, without
+    reading them. Raises `BackupError`, also if there are data files but all manifests are lost."""
+    # The files are listed before the backups, so that `prune` never takes the files of a backup
+    # that has just begun for unused.
     listed = {
         file.path: file.bytes
         async for file in destination.files(OBJECTS)
@@ -298,11 +308,11 @@ async def check_backup(
     manifest: Manifest,
     on_progress: Callable[[int], None] = lambda _bytes: None,
 ) -> None:
-    """Verify the hash of every object in a backup. Raises `BackupDamaged`, which names each damaged
-    object, or another `BackupError`.
+    """Download every data file of a backup and verify its hash. Raises `BackupDamaged`, which names
+    each damaged file, or another `BackupError`. `on_progress` gets the bytes read so far.
 
-    `on_progress` gets the bytes read so far. The result is saved in a writable destination, so that
-    `list` shows the damage and later backups do not reuse these objects.
+    If the storage is writable, the damage is also noted there, so that `backup list` shows it and
+    later backups do not reuse those files.
     """
     problems: list[str] = []
     objects, done = manifest.objects(), 0
@@ -344,8 +354,9 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
 
 
 async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
-    """Raise `BackupDamaged` if backups have lost their manifests other than by pruning. `writers`
-    are the backup ids that have objects but no manifest."""
+    """Raise `BackupDamaged` if the storage has data files whose manifests have vanished. `writers`
+    are the ids of the backups with data but no manifest. Those that `prune` removed on purpose are
+    ignored."""
     abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
     if lost := writers.difference(abandoned):
         raise BackupDamaged(

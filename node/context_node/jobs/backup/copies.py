@@ -41,7 +41,7 @@ class ContextCopy:
     def __init__(self) -> None:
         self.last_seq = 0
         self.history_bytes = 0
-        """The size of the messages as JSON."""
+        """The total size in bytes of the messages copied so far, as JSON."""
         self.files: dict[bytes, HeldFile] = {}
         self._new_files: list[FileRef] = []
 
@@ -65,38 +65,44 @@ class ContextCopy:
         return batch
 
     def take_new_files(self) -> list[FileRef]:
-        """Return the files that were first seen in a message since the last call."""
+        """Return the attached files that the copied messages have newly referred to since the last
+        call, so that the caller can copy their contents too."""
         files, self._new_files = self._new_files, []
         return files
 
     def end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the final piece of the copy: the context's record, its instructions and tools
-        (`preamble`), and the list of its files."""
+        """Build the data that completes a copied context after its messages: its settings, its
+        window, its instructions and tools (`preamble`), and the list of its files."""
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
     def archived_end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the final piece of a copy from the archive, which stores no idempotency keys.
+        """Build the data that completes a context restored from the archive: its settings, window
+        and list of files.
 
-        If the archive lacks the newest messages, the active branch and the window end before them.
+        If the newest messages never reached the archive, the context is cut off after the last
+        message that did.
         """
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
             window = new_window(extents_upto(window.extents, last_seq), meta.version)
+        # The archive stores no idempotency keys, so the context begins without any.
         return self.end(context_id, replace(meta, keys=KeyRange()), window, preamble)
 
 
 def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
-    """Split a part of a file into a batch of chunks. `start` must be a chunk boundary."""
+    """Split the bytes of a file from offset `start` into the fixed-size chunks in which a shard
+    stores files. `start` must be a multiple of the chunk size."""
     return RowBatch(chunks=split_chunks(digest, start, data))
 
 
 def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
-    """Adapt a copied context's record to the shard that loads it, and reset the state that belongs
-    to its source, such as the archive position."""
+    """Prepare the state of a forked or restored context for its new shard. It gets the given
+    `incarnation`, the number that tells apart contexts with the same id, and counts as not archived
+    yet."""
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
     meta.rows.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
@@ -108,8 +114,8 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
-    """Return a copy of a context's record that is cut off after `last_seq`, with its active branch
-    ending at seq `head`."""
+    """Return a copy of a context's state as if it had no messages after `last_seq`. `head` is the
+    seq of the message from which the chat continues."""
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
@@ -130,6 +136,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
-    """Create a provisional window, which the shard rebuilds when the copy is complete. Versions up
-    to `version` are treated as too old to compare with it."""
+    """Create the stored window of a copied context from a list of its contents (`extents`) alone.
+    It has no token totals, and no history of changes up to `version`. The shard rebuilds it when
+    the copy is complete."""
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

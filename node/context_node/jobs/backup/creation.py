@@ -1,12 +1,10 @@
-"""Creates a backup, reusing the objects of an earlier backup (its *base*).
+"""Creates an incremental backup, which reuses the data files of an earlier backup (its *base*).
 
-1. Write `running/ID`, and `progress/ID.json` with the objects of the base.
-2. Check that the base still exists. A `prune` that removes it later will see the progress.
-3. Copy the shards, and save the progress regularly.
-4. Check that all objects exist, and that `prune` has not cancelled the backup.
-5. Write the manifest.
-
-For each shard, `ShardCopy` adds a layer with the changes since the base.
+1. Write the marker `running/ID`, and list the base's files in `progress/ID.json`.
+2. Check that the base still exists. From now on, `backup prune` spares the listed files.
+3. Upload each shard's changes since the base (`ShardCopy`), and save the progress regularly.
+4. Check that all data files exist, and that `backup prune` has not cancelled this backup.
+5. Write the manifest, which lists all data files and makes the backup complete.
 """
 
 import asyncio
@@ -67,7 +65,8 @@ PROGRESS_S: Final = 10.0
 still running."""
 
 PROGRESS_SHARE: Final = 50
-"""The progress file is also saved whenever the new uploads reach this multiple of its size."""
+"""A running backup saves its progress file whenever it has uploaded this many times that file's
+size. So a crash loses little work, and these saves add only 2% to the uploads."""
 
 _TICK_S: Final = 0.1
 _LAST_WRITE_S: Final = 5.0
@@ -76,8 +75,9 @@ RESTARTS_MAX: Final = 10
 """Maximum number of attempts to copy a context whose files are removed while it is read."""
 
 ROUNDS_MAX: Final = 3
-"""Maximum number of passes over a shard in which messages keep being erased. Any later erasure is
-repeated from its record when the backup is restored."""
+"""If a message is erased while its shard is being backed up, the shard's changes are copied again,
+so that the backup lacks the message. This limits the number of passes. Messages erased after that
+are removed when the backup is restored."""
 
 
 class NameTaken(BackupRefused):
@@ -120,8 +120,8 @@ class Creation:
         on_notice: Callable[[str], None] = lambda _sentence: None,
         object_bytes: int = OBJECT_BYTES,
     ) -> None:
-        """Raises `BackupRefused` if the name is invalid or this release cannot read the cluster's
-        data."""
+        """Prepare a backup, without writing anything yet. Raises `BackupRefused` if the name is
+        invalid or this release cannot read the cluster's data."""
         check_versions(origin.versions, "The cluster's data")
         backup_id = catalog.new_id(origin.now_ms, name)
         self._manifest = Manifest(
@@ -168,8 +168,8 @@ class Creation:
         return manifest
 
     async def _choose_base(self, entries: list[Entry]) -> None:
-        """Choose the earlier data to build on: for each shard, the intact layers of its newest
-        backup."""
+        """Choose the data files of earlier backups that this incremental backup reuses. For each
+        shard these come from its newest backup, as far as they are undamaged."""
         bases = [] if self._is_full else self._usable(entries)
         shards = [
             next((one.shards[shard] for one in bases if one.shards[shard].layers), ShardBackup())
@@ -327,7 +327,8 @@ class ShardCopy:
         self.share = 0.0
         """The fraction of the shard that is done, in [0, 1]."""
         self.missing = 0
-        """Number of messages left out because only an unavailable archive has them."""
+        """Number of old messages that the backup lacks, because the nodes have moved them to
+        Postgres and no archive was available."""
         self.policies: list[PolicyRow] = []
         """The shard's copies of the named policies, set by `run`."""
         self._reader = reader
@@ -335,10 +336,11 @@ class ShardCopy:
         self._base = base
         self._writer = LayerWriter(uploads)
         self._gone: list[int] = []
-        """The numbers of the contexts whose rows in the earlier backup are obsolete."""
+        """The contexts to remove from the data reused from the previous backup, because they were
+        deleted or must be copied anew. Each is given by its number within the shard."""
         self._replaced: list[int] = []
-        """The numbers of the contexts that are copied from scratch, replacing their earlier
-        rows."""
+        """The contexts that this backup copies in full although the previous backup has them, for
+        example after an erasure. Each is given by its number within the shard."""
         self._corrupt: dict[int, list[CorruptFile]] = {}
         """The corrupt files that could not be backed up, by context number."""
         self._restarts = 0
@@ -362,8 +364,8 @@ class ShardCopy:
                 return
 
     async def _round(self) -> bool:
-        """Copy the shard's changes in one pass. Returns False if a message was erased during the
-        pass."""
+        """Upload what has changed in the shard since it was last copied. Returns False if a message
+        was erased meanwhile, so that another pass must remove it from the backup."""
         uploads = self._uploads
         if self._result is not None:
             self._base, self._result = self._result, None
@@ -400,8 +402,8 @@ class ShardCopy:
         return end.erased_messages == start.erased_messages
 
     async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
-        """Copy the listed contexts that have changed since the earlier backup, as its `cursors`
-        show."""
+        """Back up those contexts in `listing` that are new or changed. For each listed context,
+        `cursors` says how much of it the previous backup has, or None."""
         digests = dict(listing)
         pending = deque(
             Want(ordinal, cursor) for ordinal, cursor in zip(digests, cursors, strict=True)
@@ -428,8 +430,8 @@ class ShardCopy:
         self.share = listing[-1][0] / below
 
     async def _copy_context(self, want: Want, response: RowsResponse) -> BackupCursor | None:
-        """Copy a context, given its first page of rows. Returns its new cursor, or None if it was
-        purged."""
+        """Back up one context, starting with the page of rows in `response`. Returns the position
+        from which the next backup will continue, or None if the context no longer exists."""
         ordinal, known = want.ordinal, want.known
         for _ in range(RESTARTS_MAX):
             cursor = None if response.batch is None else response.batch.cursor
@@ -447,8 +449,9 @@ class ShardCopy:
         raise BackupFailed("A context's files kept changing during the backup; try again.")
 
     async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
-        """Write a context's remaining pages, and the files added since the cursor `known`. Returns
-        False if the context or a file was removed in the meantime."""
+        """Add a context's rows to the backup, fetching further pages after `response` as needed.
+        Then add the files attached since the previous backup (`known`). Returns False if the
+        context or a file was removed meanwhile."""
         header = None if response.batch is None else response.batch.header
         if header is None:
             return False
@@ -466,8 +469,8 @@ class ShardCopy:
         return False
 
     async def _add_files(self, context: ContextRow, files: list[tuple[bytes, HeldFile]]) -> bool:
-        """Write the contents of files, and note the corrupt ones. Returns False if the context no
-        longer has one of them."""
+        """Add a context's attached files to the backup. Corrupt files are skipped and listed in the
+        manifest. Returns False if a file was removed from the context meanwhile."""
         ordinal = context.ordinal
         for digest, file in files:
             hashed = sha256()
@@ -486,8 +489,12 @@ class ShardCopy:
         return True
 
     async def _add_archived(self, batch: BackupBatch) -> bool:
-        """Fill the gaps in a batch's messages from the archive, writing the messages in order. Rows
-        that are not written yet stay in `batch`. Returns False if the context was purged."""
+        """Back up the old messages that `batch` lacks because only the Postgres archive has them.
+        Returns False if the context no longer exists.
+
+        To keep the order, this also writes the batch's messages that precede them. The caller must
+        write what remains in `batch`.
+        """
         hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
             while hot and hot[0][0] < first:
@@ -523,8 +530,9 @@ class ShardCopy:
 
 
 class _KnownCursors:
-    """Steps through the contexts of the earlier backup in order. Skipped contexts no longer exist
-    in the shard, and are added to `gone`."""
+    """Looks up how much of each context the previous backup has. Contexts must be asked for in
+    ascending order. Those that are never asked for have been deleted since, and are added to
+    `gone`."""
 
     def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
         self._cursors = cursors
@@ -532,8 +540,9 @@ class _KnownCursors:
         self._next: BackupCursor | None = None
 
     async def take(self, ordinal: int | None) -> BackupCursor | None:
-        """Advance to the context with this number, and return its cursor if the earlier backup has
-        one. Pass None to skip all remaining contexts."""
+        """Return how much the previous backup has of the shard's context number `ordinal`, or None
+        if it has nothing. Contexts skipped since the last call are recorded as deleted; pass None
+        at the end to record the rest."""
         while (cursor := self._next or await anext(self._cursors, None)) is not None:
             if ordinal is not None and cursor.ordinal > ordinal:
                 self._next = cursor
@@ -546,8 +555,8 @@ class _KnownCursors:
 
 
 def _intact(shard: ShardBackup, lost: set[str]) -> ShardBackup:
-    """Keep a shard's incremental layers up to the first damaged one. They are still a valid, older
-    copy of the shard."""
+    """Return the part of a shard's backup that is still usable without the `lost` files: all
+    increments before the first that lacks a file. They form a valid, older copy of the shard."""
     layers = []
     for layer in shard.layers:
         if any(one.path in lost for one in layer):

@@ -24,16 +24,16 @@ if TYPE_CHECKING:
     from obstore.store import ClientConfig, ObjectStore, RetryConfig
 
 RETRY_S: Final = 60.0
-"""How long a request is repeated while the store is unreachable or fails."""
+"""Seconds for which a failing request to the backup's bucket is retried."""
 
 FIRST_RETRY_S: Final = 3.0
-"""The shorter retry period used until the store first responds, so that a wrong endpoint or
-certificate is reported quickly."""
+"""Seconds for which requests to a bucket are retried before any has succeeded. The time is short,
+so that a wrong endpoint or certificate is reported quickly."""
 
 _SCHEMES: Final = ("s3", "gs", "az")
 _MISTYPED: Final = re.compile(r"(?i)(s3|gs|az)(:|//)|\s*$")
-"""Matches mistyped bucket URLs, and the empty string of an unset variable. Taken as folder names,
-these would silently put the backup on the local disk."""
+"""Matches backup locations that are probably mistakes: a mistyped bucket URL such as `s3:backups`,
+or an empty string. Taken as folder names, these would silently put the backup on the local disk."""
 _ENDPOINTS: Final = (
     "AWS_ENDPOINT_URL_S3",
     "AWS_ENDPOINT_URL",
@@ -46,7 +46,7 @@ _URL_SECRET: Final = re.compile(r"(?<=://)[^/\s]*@|\?[^\s)\"?=]*=[^\s)\"]*")
 
 
 class NoFolder(BackupRefused):
-    """The folder of a destination does not exist."""
+    """The local folder that should hold the backups does not exist."""
 
 
 class FileInfo(NamedTuple):
@@ -69,8 +69,8 @@ class Destination:
         secrets: tuple[str, ...] = (),
         first: "ObjectStore | None" = None,
     ) -> None:
-        """`secrets` are redacted from error messages. `first` is a client with a shorter retry
-        period, which is used until a request succeeds."""
+        """Wrap the object storage client `store`. The client `first`, which gives up sooner, is
+        used instead until a request has succeeded. `secrets` are redacted from error messages."""
         self.url = url
         self._store = store if first is None else first
         self._later_store = store
@@ -224,8 +224,8 @@ def open_destination(
 
 
 def _is_known(url: str, variable: str) -> bool:
-    """Return whether obstore knows a setting for this kind of store. It ignores unknown environment
-    variables, but rejects unknown arguments."""
+    """Return whether the library obstore accepts a setting, such as `AWS_REGION`, for the storage
+    service at `url`. Passing it an unknown setting is an error."""
     config: Any = {variable: ""}
     try:
         from_url(url, config=config)

@@ -1,11 +1,12 @@
-"""Saves audit events next to the backups, so that a restore can repeat later erasures.
+"""Saves a cluster's audit log next to its backups.
 
-    erasures/CLUSTER/RANDOM    records of erasures with their SHA-256; never changed or pruned
+A backup still contains the data that users erased after it was made. A restore reads the saved
+erasures, and erases that data again. The other events only preserve the audit log.
+
+    erasures/CLUSTER/RANDOM    a file of erasures, with a checksum; never changed or pruned
     erasures/CLUSTER/index     the names of these files, and the last saved event of each shard
     audit/CLUSTER/calls/       events of administrative calls, in the same layout
-    audit/CLUSTER/restored/    events that the cluster inherited when it was restored
-
-Only the folder `erasures` decides what a restore erases. It has no inherited events.
+    audit/CLUSTER/restored/    events that the cluster took over when it was restored
 
 Each save replaces the last file with a longer one, until that is full. Saves need no lock: each
 index is self-contained, so a race only makes the next save send some events again.
@@ -45,19 +46,22 @@ T = TypeVar("T")
 class _Index(msgspec.Struct):
     full: list[str] = []
     last: str = ""
-    """The path of the newest file, if it has room for more events."""
+    """The path of the newest file of audit events, to which the next save adds. Empty if all files
+    are full."""
     positions: dict[int, NumberedEvent] = {}
-    """The newest saved event of each shard."""
+    """The last audit event of each shard that was saved next to the backups. The next save
+    continues after it."""
 
 
 class KnownErasures:
-    """Collects records of erasures from any clusters, and finds those that apply to a restored
-    context."""
+    """A list of the contexts and messages that clusters have erased. A restore looks up each
+    context here, so that data erased after the backup does not come back."""
 
     def __init__(self) -> None:
         self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
         self.used_clusters: set[str] = set()
-        """The clusters whose erasures have applied to at least one context so far."""
+        """The ids of the clusters that had erased data from any context looked up so far. A restore
+        also takes over their audit logs."""
 
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
@@ -68,18 +72,21 @@ class KnownErasures:
     def of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
     ) -> list[int]:
-        """Return the sorted seqs to erase from a backed-up context, or `[0]` to purge all of it.
+        """Return the sorted seqs of the messages that a restore must erase from a context, or `[0]`
+        if the whole context must go.
 
-        Ids can be reused, so the context's creation time must match the record's. An erasure of the
-        very context that was copied (same cluster and incarnation) always counts. Across a restore,
-        only an erasure after the copy counts: the restore has already repeated earlier erasures, or
-        was told not to.
+        `meta` is the context's state in the backup or archive. `cluster_id` made that copy, at the
+        time `copied_at_ms`.
         """
         if not self._by_subject:
             return []
         # The incarnation of a context from a backup is the time of its restore.
         since_ms = max(copied_at_ms, meta.updated_at_ms, meta.incarnation)
         records = self._by_subject.get(subject_hash(context_id), ())
+        # Ids can be reused, so the creation time must match. An erasure in the very context that
+        # was copied (same cluster and incarnation) always counts. One from before or after a
+        # restore counts only if it is newer than the copy: that restore has already repeated the
+        # older ones, or was told not to.
         found = [
             (cluster, seq)
             for cluster, incarnation, created_at_ms, at_ms, seq in records
@@ -197,11 +204,12 @@ async def load_trail(
     shards: int,
     on_notice: Callable[[str], None],
 ) -> dict[int, list[AuditEvent]]:
-    """Load the saved audit events of the given clusters, and distribute them over `target`'s
-    shards.
+    """Load the audit events that the given clusters saved next to their backups, and assign them to
+    the shards of `target`, the cluster being restored.
 
-    Each shard gets its newest `EVENTS_MAX` events, oldest first. The target's own events are left
-    out. A damaged file causes only a notice. Raises `BackupError`.
+    Each shard gets at most the newest `EVENTS_MAX` events, oldest first. Events that `target`
+    already has are left out. A damaged file is reported to `on_notice` and skipped. Raises
+    `BackupError`.
     """
     found: dict[AuditEvent, None] = {}  # Files may overlap.
     for folder in [each for name in sorted(cluster_ids) for each in _folders(name)]:
@@ -223,8 +231,9 @@ async def load_trail(
 
 
 def trail_parts(events: list[AuditEvent]) -> Iterator[tuple[int, int, list[AuditEvent]]]:
-    """Split a shard's audit events into restore requests of (total, offset, events). There is
-    always at least one, because it clears the events of an earlier restore."""
+    """Split the audit events to restore into a shard into requests, each as (total count, offset,
+    events)."""
+    # Even without events, one request is needed to clear the events of an earlier restore.
     for skipped in range(0, len(events) or 1, PART_EVENTS):
         yield len(events), skipped, events[skipped : skipped + PART_EVENTS]
 
@@ -237,8 +246,12 @@ def _folders(cluster_id: str) -> tuple[str, str, str]:
 async def _saved_events(
     destination: Destination, folder: str, listed: set[str]
 ) -> AsyncIterator[list[AuditEvent]]:
-    """Yield the events of each file in `listed` or in the folder's index. If a required file is
-    missing or damaged, raises `BackupDamaged` after yielding the others."""
+    """Read a folder of saved audit events, and yield each file's events. `listed` has the paths
+    that a listing found, and the folder's index may name more.
+
+    Raises `BackupDamaged` at the end if a file that the index names is unreadable. Without an
+    index, every listed file must be readable.
+    """
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.
         index = await _read(destination, index_path, _Index)

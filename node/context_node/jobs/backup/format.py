@@ -1,11 +1,9 @@
-"""The format of a backup: its manifest, and the rows in its data files (objects).
+"""The format of a backup: data files with database rows, and a JSON manifest that lists these files
+with their hashes.
 
-The manifest is a JSON file that describes a backup and lists its objects with their hashes.
-
-Rows keep the encoding of the shard's database. Each context is a sequence of batches, of which the
-first has a `Header` with all mutable state. So an incremental backup needs only a new header and
-the rows after the earlier backup's `BackupCursor`. After an erasure, the whole context is copied
-again.
+Rows keep the encoding of the shard's database. Each context is stored as a `Header` with its
+mutable state, followed by its messages and other rows. So an incremental backup needs only a new
+header and the rows added since. After an erasure, the whole context is copied again.
 
 A test compares the tables and columns in a backup with the database's schema.
 """
@@ -29,8 +27,8 @@ PackedMessage = tuple[int, bytes]
 """A message's seq, and the message in its stored encoding."""
 
 PackedId = tuple[bytes, int, int, int, bytes]
-"""The row that deduplicates a message id: (hash of the id, seq, version, token estimate,
-digest)."""
+"""A row by which a shard recognizes a retried append of a message with a client-chosen id: (hash of
+the id, seq, context version, token estimate, hash of the message)."""
 
 PackedKey = tuple[bytes, int, int, bytes, bytes]
 """The row of an idempotency key: (hash of the key, number, time, request digest, stored result)."""
@@ -46,18 +44,21 @@ class StoredObject(msgspec.Struct, frozen=True):
 
 
 class RowsObject(StoredObject, frozen=True):
-    """A data file with rows of contexts. It begins with their `BackupCursor`s, which the next
-    backup can read without the rest."""
+    """Describes a backup's data file with the rows of some contexts. The file begins with a short
+    index of how far each context is backed up, which is all that the next backup needs to
+    download."""
 
     cursors_bytes: int
     cursors_sha256: str
     first: int
-    """The number, within its shard, of the first context in the file."""
+    """The first context in this data file, given by the serial number that its shard assigned to
+    it."""
     last: int
 
 
 Layer = list[RowsObject]
-"""The data files that one backup added for a shard, ordered by context number."""
+"""One increment of a shard's backup: the data files with the changes since the previous backup, in
+the order in which the shard numbers its contexts."""
 
 
 class CorruptFile(msgspec.Struct, frozen=True):
@@ -71,43 +72,49 @@ class ShardBackup(msgspec.Struct, frozen=True):
     """One shard's entry in a backup's manifest."""
 
     layers: list[Layer] = []
-    """The shard's data files, grouped into incremental layers, oldest first."""
+    """The shard's data files: first those of a full copy, then those of each later increment."""
     contexts: int = 0
     messages: int = 0
     """The total number of messages in the shard's contexts."""
     applied_index: int = 0
     """The backup includes the effects of all Raft log entries up to this index."""
     clock_ms: int = 0
-    """The shard's clock at the end of the backup. No timestamp in its rows is later."""
+    """The time of the shard's newest write when the backup ended, in Unix milliseconds. No
+    timestamp in the backed-up rows is later."""
     archive_id: str = ""
     """The id of the Postgres archive that the shard used; empty if it had none."""
     void: list[int] = []
-    """The numbers of the contexts that the next backup must copy from scratch, because they have a
-    corrupt file or an unfinished backup left their rows invalid."""
+    """The contexts whose rows in this backup the next backup must not reuse, by their number within
+    the shard. They have a corrupt attachment, or the backup was interrupted before their rows were
+    consistent."""
     corrupt_files: list[CorruptFile] = []
-    """The files that could not be backed up, although their first chunks may be present. Their
-    contexts are otherwise complete."""
+    """The attached files that this backup lacks in whole or in part, because they were corrupt in
+    the cluster. Their contexts are otherwise complete."""
 
 
 class Versions(msgspec.Struct, frozen=True):
-    """The release that wrote a backup, and the data format and feature level needed to read it."""
+    """Says which releases can read a backup. It has the release that wrote the backup, the version
+    of the storage format, and the cluster's feature level, which rises when an upgrade is
+    finalized."""
 
     release: str = ""
     data_format: int = FIRST_FORMAT - 1
-    """The version of the storage format (`storage/migrations.py`). The default stands for an
-    unreleased development version."""
+    """The version of the storage format in which the backup is written (`storage/migrations.py`).
+    Only unreleased builds omitted it, so the default is a version that is refused."""
     feature_level: int = 1
 
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""Maps earlier feature levels to their data formats. A cluster at such a level writes no newer
-fields, so the earlier release can read its backups."""
+"""The storage format version to declare in a backup while the cluster's upgrade is not finalized,
+by the cluster's feature level. Such a cluster still writes only old fields, so the previous release
+can restore the backup."""
 
 
 def versions_at(level: int) -> Versions:
-    """Return the versions to record in the backup of a cluster at this feature level."""
+    """Return the version numbers for a new backup's manifest. `level` is the cluster's feature
+    level, which stays at that of the previous release until an upgrade is finalized."""
     return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
 
 
@@ -134,12 +141,14 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     has_failed: bool = False
     """Whether an unfinished backup is known to have stopped."""
     sent_bytes: int = 0
-    """The size of the objects that this backup wrote."""
+    """Number of bytes that this backup uploaded, without the files that it reuses from earlier
+    backups."""
     warnings: list[str] = []
     """Notes for the user on data that may be missing. Later backups never build on a backup with
     warnings."""
     seen: list[str] = []
-    """The ids of the backups that existed when this one began, in case a listing omits them."""
+    """The ids of the backups that existed when this one began. They help to find backups that a
+    bucket's listing omits."""
     policies: StoredObject | None = None
     """The data file with the named policies. None only in an unfinished backup."""
     shards: list[ShardBackup]
@@ -180,8 +189,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Envelope(msgspec.Struct):
-    """The outer JSON of a manifest file. Never change it or `_Stamp`, because every release must be
-    able to read the versions of every backup."""
+    """The outer JSON of a manifest file, which adds a format number and a checksum. Never change
+    this class or `_Stamp`: with them, any release can tell which release wrote a backup."""
 
     format: int
     sha256: str
@@ -234,11 +243,11 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     """A hash that changes whenever the context does."""
     anchor: bytes
-    """A hash of the context's identity, erasures and last window change, which shows whether the
-    context still descends from the backed-up state."""
+    """A hash of the context's identity, its erasures and its last window change up to this backup.
+    The next backup computes it again, and copies the whole context if it differs."""
     checksum: bytes
-    """The checksum of the last finalized message (`sealed_seq`); empty if only the archive had
-    it."""
+    """The checksum of the backed-up message `sealed_seq`, by which the next backup checks that it
+    continues the same history. Empty if only the archive had that message."""
     sealed_seq: int
     version: int
     key_number: int
@@ -249,16 +258,17 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Header(msgspec.Struct, array_like=True, gc=False):
-    """The mutable state of a context in a backup. A newer header replaces an older one."""
+    """The part of a backed-up context that can still change, such as its settings, window and
+    streaming messages. A restore uses the version from the newest increment."""
 
     context: ContextRow
     preamble: bytes | None = None
     """The context's encoded instructions and tools. None if it has none, or if they are unchanged
-    since an older header."""
+    since the previous backup."""
     unsealed: list[PackedMessage] = []
     unsealed_ids: list[PackedId] = []
-    """The id rows of the `unsealed` messages, which are the first streaming message and all later
-    messages."""
+    """The rows that map client-chosen message ids to seqs, for an answer that was still streaming
+    and the messages after it."""
     files: list[tuple[bytes, HeldFile]] = []
     """The digest and description of each of the context's files."""
 
@@ -269,7 +279,8 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     ordinal: int
     """The context's number within the shard that was backed up."""
     header: Header | None = None
-    """The context's mutable state. Only its first batch has this."""
+    """The context's settings, window and other mutable state. None except in the context's first
+    batch of rows."""
     messages: list[PackedMessage] = []
     """Messages in order of seq, continuing from the previous batch."""
     message_ids: list[PackedId] = []
@@ -277,7 +288,8 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """Idempotency keys. A later row replaces an earlier row with the same hash."""
     rewrites: list[RewriteRow] = []
     missing: list[Range] = []
-    """Seqs (inclusive) of messages that only the archive has. Empty in an online backup."""
+    """Inclusive seq ranges of old messages that this batch lacks, because only the Postgres archive
+    has them. A backup of a running cluster fills these gaps before it stores the batch."""
     cursor: BackupCursor | None = None
     """How far the context is backed up. Only its first batch has this."""
     patched: list[PatchedRow] = []
@@ -294,7 +306,8 @@ class Policies(NamedTuple):
     system: list[PolicyRow]
     """The authoritative policies, from the shard with the cluster's metadata."""
     shards: list[list[PolicyRow]]
-    """Each shard's copies of the policies, which add the token counts of instructions and tools."""
+    """For each shard, its own copies of the named policies. These also have the token counts of
+    each policy's instructions and tools."""
 
 
 def _hash(version: int, body: bytes) -> str:

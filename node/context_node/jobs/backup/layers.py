@@ -1,14 +1,16 @@
-"""Writes, reads and merges layers: the data files (objects) that each backup adds for a shard.
+"""Writes, reads and merges the data files of incremental backups.
 
-Every read checks a hash from the manifest. An object with rows is two Zstandard frames of
-MessagePack: the cursors of its contexts, then its batches. The next backup reads only the first
-frame. The object with the policies is a single frame.
+Each backup adds a *layer* to each shard: files with the changes since the previous backup. A
+restore merges a shard's layers context by context, with one file of each in memory. Every download
+is checked against a hash in the backup's manifest.
 
-To read a shard, its layers are merged by context number, with one object of each in memory.
-Invariant: a manifest's objects have only valid batches, and none of a purged context.
+A file is two Zstandard frames of MessagePack. The first says how far each of its contexts is backed
+up, and is all that the next backup reads. The second has the rows. The file with the named policies
+is a single frame.
 
-Layers are rewritten to remove contexts, and to keep their number small. The old objects stay for
-the backups that still list them.
+Invariant: a finished backup has no invalid rows, and none of a permanently deleted context. So
+layers are rewritten to remove contexts, and also to keep their number small. The old files stay for
+the older backups that list them.
 """
 
 import asyncio
@@ -38,8 +40,8 @@ from context_node.jobs.backup.format import (
 from context_node.state.shard.context import read_meta
 
 OBJECT_BYTES: Final = 2 << 20
-"""Target size of a data file before compression. A file ends between two contexts, unless it
-reaches twice this size."""
+"""Target size of a backup's data file before compression. A file may grow to twice this size to
+avoid splitting a context."""
 
 OBJECTS: Final = "objects"
 """The folder for data files, with a subfolder for each backup that wrote any."""
@@ -52,7 +54,8 @@ _batch = msgspec.msgpack.Decoder(BackupBatch)
 Item = TypeVar("Item", BackupCursor, BackupBatch)
 
 LAYERS_MAX: Final = 12
-"""Maximum number of incremental layers per shard. A reader keeps one file of each in memory."""
+"""Maximum number of increments in a shard's backup before some are merged. It bounds the memory of
+a restore, which holds one file of each increment."""
 
 
 class Uploads:
@@ -75,22 +78,24 @@ class Uploads:
 
 
 class LayerWriter:
-    """Packs batches of rows into data files and uploads them. Batches must be ordered by context
-    number."""
+    """Packs a shard's rows into compressed backup files, and uploads them. Batches must be added in
+    ascending order of `ordinal`, their context's number within the shard."""
 
     def __init__(self, uploads: Uploads, written: Sequence[RowsObject] = ()) -> None:
         self.layer: Layer = list(written)
         """The data files uploaded so far."""
         self.cut: list[int] = []
-        """The number of the context that may be only partly uploaded, or an empty list."""
+        """If the last uploaded file ends in the middle of a context, this list has that context's
+        number, so that a resumed backup copies it again. Otherwise it is empty."""
         self._uploads = uploads
         self._cursors: list[BackupCursor] = []
         self._batches: list[msgspec.Raw] = []
         self._bytes = self._first = self._last = 0
 
     async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
-        """Buffer a batch, and upload the file when it is full. Clears `batch.cursor`, which is
-        stored separately. `is_last` means that this is the context's last batch."""
+        """Add a batch of rows to the current backup file, and upload the file when it is full. Pass
+        `is_last` for a context's last batch. `batch.cursor` is moved to the file's index, and set
+        to None."""
         size = self._uploads.object_bytes
         if batch.header is not None and self._bytes >= size:
             await self.flush()
@@ -130,8 +135,8 @@ async def read_object(destination: Destination, one: StoredObject) -> bytes:
 
 
 async def read_cursors(destination: Destination, one: RowsObject) -> list[BackupCursor]:
-    """Download only the cursors of a data file, which say how far each context is backed up. Raises
-    `BackupDamaged`."""
+    """Download only the index at the start of a backup's data file, which says how far each of its
+    contexts is backed up. Raises `BackupDamaged`."""
     data = await _checked(destination, one.path, one.cursors_bytes, one.cursors_sha256)
     return _cursors.decode(zstandard.decompress(data))
 
@@ -159,8 +164,8 @@ async def read_policies(destination: Destination, manifest: Manifest) -> Policie
 async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIterator[BackupBatch]:
     """Yield all rows of a shard's backup for a restore, context by context. Raises `BackupError`.
 
-    Only a context's first batch has a header, which includes its instructions and tools. Streaming
-    messages move from the header to a final batch. Expired idempotency keys are left out.
+    A context's first batch has its settings, instructions and tools in `header`. Messages that were
+    still streaming come in its last batch. Expired idempotency keys are left out.
     """
     opened: BackupBatch | None = None
     keys_from = keys_since_ms = 0
@@ -181,8 +186,8 @@ async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIte
 async def merged_batches(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupBatch]:
-    """Merge incremental layers. For each context, yield its newest header and then the rows of all
-    layers."""
+    """Read several increments (`layers`) of a shard's backup as if they were one. Each context gets
+    its mutable state from the newest increment, and its rows from all of them, oldest first."""
     readers = [await _LayerReader.open(one, partial(read_rows, destination)) for one in layers]
     while leading := _leading(readers):
         firsts = [first for _, first in leading]
@@ -204,7 +209,8 @@ async def merged_batches(
 async def merged_cursors(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupCursor]:
-    """Yield how far each context is backed up in these layers, ordered by context number."""
+    """For each context in the increments (`layers`) of a shard's backup, yield the position up to
+    which it is backed up. Contexts come in the order in which the shard numbers them."""
     readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
     while leading := _leading(readers):
         yield leading[-1][1]
@@ -213,8 +219,8 @@ async def merged_cursors(
 
 
 class _LayerReader(Generic[Item]):
-    """Steps through a layer, downloading one file at a time. `item` is the current item, or None at
-    the end."""
+    """Iterates over the contents of one increment of a backup, downloading one file at a time.
+    `item` is the current element, or None at the end."""
 
     def __init__(
         self, layer: Layer, read: Callable[[RowsObject], Awaitable[Iterable[Item]]]
@@ -242,8 +248,9 @@ class _LayerReader(Generic[Item]):
 async def without_contexts(
     uploads: Uploads, layers: Sequence[Layer], ordinals: Sequence[int]
 ) -> list[Layer]:
-    """Return the layers without the given contexts, uploading new copies of the affected files.
-    Raises `BackupError`."""
+    """Remove contexts from the increments (`layers`) of a shard's backup, and return the new
+    increments. `ordinals` are the contexts' numbers within the shard. Affected files are uploaded
+    anew, and the originals stay. Raises `BackupError`."""
     ascending, gone = sorted(ordinals), set(ordinals)
 
     async def has_any(one: RowsObject) -> bool:
@@ -274,15 +281,14 @@ async def without_contexts(
 
 
 async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Layer]:
-    """Merge the newest layers until at most `LAYERS_MAX` remain. Raises `BackupError`.
-
-    The merge starts at the oldest layer that is no larger than all later layers together. So a row
-    is uploaded again only a few times, as in a size-tiered log-structured merge tree.
-    """
+    """Merge the newest increments (`layers`) of a shard's backup into one, if there are more than
+    `LAYERS_MAX`. Returns the new list. Raises `BackupError`."""
     kept = [layer for layer in layers if layer]
     if len(kept) <= LAYERS_MAX:
         return kept
     sizes = [sum(one.bytes for one in layer) for layer in kept]
+    # Start at the oldest layer that is no larger than all later layers together. A row is then
+    # uploaded again only a few times, as in a size-tiered log-structured merge tree.
     start = next(
         (at for at in range(LAYERS_MAX) if sizes[at] <= sum(sizes[at + 1 :])), LAYERS_MAX - 1
     )
@@ -330,8 +336,9 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
 
 
 def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
-    """Return the readers whose current item has the lowest context number, with their items, oldest
-    layer first."""
+    """Do one step of merging a backup's sorted increments: find the context that comes next, and
+    return the readers that are at that context, each with its current item. The readers keep their
+    order."""
     present = [(reader, reader.item) for reader in readers if reader.item is not None]
     if len(present) < 2:
         return present

@@ -49,24 +49,27 @@ from context_node.storage.databases.rows import ContextRow, PolicyRow, machine_r
 from context_node.storage.databases.tables import CONTEXTS, PATCHED, read_applied
 
 PAGE_BYTES: Final = 32 << 10
-"""Target size of a page of rows. The last row may exceed it."""
+"""Target size of one response when a backup reads rows from a shard. The last row may exceed it."""
 
 FILE_PAGE_BYTES: Final = 2 * CHUNK_BYTES
 
 WANTS_MAX: Final = 256
-"""Maximum number of contexts in a page of rows."""
+"""Maximum number of contexts whose rows a backup may ask for in one request."""
 
 LISTED_MAX: Final = 1_000
-"""Maximum number of contexts in a page of the listing."""
+"""Maximum number of entries in one response when a backup lists a shard's contexts or audit
+events."""
 
 _ROW_BYTES: Final = 64
-"""The overhead added to each row's payload when measuring a page."""
+"""Bytes counted for each row in addition to its payload, when estimating the size of a response to
+a backup."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
 
 Listing = list[tuple[int, bytes]]
-"""A page of (context number, hash of its state), in ascending order. Empty after the last
-context."""
+"""One page of a shard's contexts, in ascending order, each as (its number within the shard, a hash
+of its state). The hash tells a backup whether the context has changed. An empty page ends the
+list."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -94,8 +97,8 @@ Result = TypeVar("Result")
 
 
 class Remainder(msgspec.Struct, array_like=True):
-    """Says where to continue reading a context that did not fit in one page: after these positions,
-    up to `end`."""
+    """A continuation token for a backup that reads a large context in several requests. It has the
+    last position read in each table, and in `end` the positions at which to stop."""
 
     end: BackupCursor
     seq: int
@@ -103,7 +106,8 @@ class Remainder(msgspec.Struct, array_like=True):
     ids_after_seq: int
     keys_after_number: int
     id: bytes | None = b""
-    """The hash of the last message id that was read; None once all are read."""
+    """How far a backup has read the context's table of message ids: the key of the last row read,
+    or None once all are read."""
     key: bytes | None = b""
 
 
@@ -112,9 +116,11 @@ class Want(msgspec.Struct, frozen=True, array_like=True):
 
     ordinal: Number
     known: BackupCursor | None = None
-    """How far an earlier backup has the context. Only newer rows are read."""
+    """The position up to which the previous backup has this context, so that only newer rows are
+    read. None reads all rows."""
     remainder: Remainder | None = None
-    """Where to continue, as returned with the previous page."""
+    """The continuation token from the previous response, if the context's rows did not all fit in
+    it."""
 
 
 class StateQuery(msgspec.Struct, frozen=True, tag="state"):
@@ -122,7 +128,8 @@ class StateQuery(msgspec.Struct, frozen=True, tag="state"):
 
 
 class ListQuery(msgspec.Struct, frozen=True, tag="list"):
-    """Requests a page of the contexts whose numbers lie strictly between `after` and `below`."""
+    """A backup's request to list a page of a shard's contexts. A shard numbers its contexts
+    serially, and only the numbers strictly between `after` and `below` are listed."""
 
     after: Number
     below: Number
@@ -160,8 +167,9 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
 
 
 class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
-    """Requests a page of a shard's audit events from number `first`, as a list of `NumberedEvent`.
-    `is_restored` selects the events inherited in a restore instead of the shard's own."""
+    """A backup's request for a page of a shard's audit events, from event number `first`. With
+    `is_restored`, it asks for the events that a restore took over from an earlier cluster, instead
+    of the shard's own."""
 
     first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
     is_restored: bool = False
@@ -170,7 +178,8 @@ class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
-"""A backup's request to a node: the shard, the query, and the minimum applied log index."""
+"""A backup's request to a node: the shard, the query, and the Raft log index that the responding
+replica must have applied."""
 
 
 class ShardState(msgspec.Struct, frozen=True):
@@ -191,10 +200,11 @@ class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     batch: BackupBatch | None
     """The rows, or None if the context was purged."""
     is_continuation: bool = False
-    """Whether a context's first page extends the earlier backup. If not, the earlier rows must be
-    discarded."""
+    """Whether these rows add to the previous backup's copy of the context. If False, they start a
+    full copy that replaces it. Only meaningful in a context's first response."""
     remainder: Remainder | None = None
-    """Where to continue if the context has more rows. Only a page's last response can have this."""
+    """The token with which to request the context's remaining rows, or None if this response
+    completes the context."""
 
 
 def read_page(connection: apsw.Connection, query: Query) -> bytes:
@@ -254,6 +264,8 @@ class _Page:
             if known is not None and not self._continues(row, meta, known):
                 known = None
             batch.cursor, batch.header = self._cursor(row, meta), self._header(row, meta, known)
+            # These all go in the first page, because they may change again before a later page is
+            # read.
             batch.patched = self._patched(ordinal, meta, known)
             if known is None:
                 remainder = Remainder(batch.cursor, 0, -1, 0, 0)
@@ -320,8 +332,8 @@ class _Page:
     def _patched(
         self, ordinal: int, meta: ContextMeta, known: BackupCursor | None
     ) -> list[PatchedRow]:
-        """Read the metadata changes since the earlier backup. They all go in the first page,
-        because they may change again before a later page is read."""
+        """Read all changes to the metadata of a context's messages since the previous backup
+        (`known`)."""
         after = 0 if known is None else known.patched_revision
         if meta.rows.patched_revision == after:
             return []
@@ -330,8 +342,8 @@ class _Page:
         return rows
 
     def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
-        """Add rows to the batch until the page is full, and advance `remainder`. Returns whether
-        the context is complete."""
+        """Read a context's next rows into `batch` until the response reaches its size limit, and
+        advance the position `remainder`. Returns True if all rows have been read."""
         ordinal, end = batch.ordinal, remainder.end
         if remainder.seq < end.sealed_seq:
             span = rowid(ordinal, remainder.seq), rowid(ordinal, end.sealed_seq)
@@ -360,7 +372,8 @@ class _Page:
         return self._room > 0
 
     def _take(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
-        """The rows of a statement until the page is full, and at least one if it has any."""
+        """Run an SQL query, and return its rows until the response reaches its size limit. The
+        first row is returned whatever its size."""
         rows, room = [], self._room
         with closing(self._execute(statement, values)) as found:
             for row in found:
@@ -389,8 +402,9 @@ class BackupInput(Protocol):
     """The source of a backup's data: a running cluster, or the databases of stopped nodes."""
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        """Run a query on a replica that has applied log entry `index_min`, and return the encoded
-        response. None requires all writes acknowledged before the call. Raises `BackupError`."""
+        """Run a backup's query on a replica of the shard, and return the encoded response. The
+        replica must have applied the Raft log up to `index_min`, or, if that is None, every write
+        acknowledged so far. Raises `BackupError`."""
         ...
 
 
@@ -404,7 +418,8 @@ class ShardReader:
         self._index: int | None = None
 
     async def state(self) -> ShardState:
-        """Read the shard-wide state. The first call sees all writes acknowledged before it."""
+        """Read the shard's log position, clock and policies. The first call reflects every write
+        acknowledged before it."""
         return await self._ask(StateQuery(), tuple[int, ShardState])
 
     async def listing(self, after: int, below: int) -> Listing:
@@ -454,8 +469,9 @@ def _digest(values: tuple[Any, ...]) -> bytes:
 
 
 def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of seqs in (after, last] that the batch lacks. Raises `BackupRefused` for a
-    gap after `trimmed_seq`, because only earlier messages have moved to the archive."""
+    """Yield the ranges of seqs in (after, last] that the batch lacks. Messages up to `trimmed_seq`
+    may be absent because they have moved to the archive. A later gap is data loss, and raises
+    `BackupRefused`."""
     for seq in [*(seq for seq, _ in batch.messages), last + 1]:
         if seq > after + 1:
             if seq - 1 > trimmed_seq:

@@ -28,11 +28,12 @@ it."""
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """The rules for keeping each cluster's complete backups. A backup stays if either rule keeps
-    it, and the newest always stays. Without rules, all stay.
+    """Says which backups of each cluster to keep: the newest `keep_last`, and all that are younger
+    than `keep_for_ms`. The newest always stays. If both are None, all stay.
 
-    With `keep_for_ms`, a restored cluster inherits the backups of its source. `keep_last` alone
-    never removes those, because the source may still be running.
+    If cluster B was restored from cluster A and `keep_for_ms` is set, A's backups count as B's, so
+    that A's last backup expires too. `keep_last` alone counts them apart, because A may still be
+    running.
     """
 
     keep_last: int | None = None
@@ -55,7 +56,8 @@ async def prune(
     name: str | None = None,
     cluster: str = "",
 ) -> Pruned:
-    """Remove the expired backups, or else the backups with this name or id.
+    """Remove the backups that `retention` does not keep, and the data files that no other backup
+    needs. If `name` is given, remove the backups with that name or id instead.
 
     `cluster` limits expiry to clusters whose id has this prefix. Raises `BackupRefused` if the name
     is unknown or a remaining manifest is damaged, and `BackupFailed`.
@@ -126,7 +128,8 @@ def _expired_in_cluster(backups: list[Entry], retention: Retention, now_ms: int)
 
 
 async def _remove(destination: Destination, entry: Entry) -> bool:
-    """Delete the files that describe a backup. Returns False if it has just finished."""
+    """Delete a backup's manifest and status files, but not its data. Returns False, and keeps the
+    backup, if it was listed as unfinished but has finished since."""
     # Cancel first, then look for a manifest. A finishing backup does the reverse.
     await destination.delete(catalog.running_path(entry.id))
     if not entry.is_finished and await destination.info(catalog.manifest_path(entry.id)):
@@ -139,8 +142,9 @@ async def _remove(destination: Destination, entry: Entry) -> bool:
 async def _collect(
     destination: Destination, found: Survey, removed: list[Entry], kept: list[Entry]
 ) -> int:
-    """Delete the data files that no kept backup needs, and return the bytes freed. Only files that
-    existed before `kept` was read are considered."""
+    """Delete the data files that none of the `kept` backups needs, and return the bytes freed."""
+    # Only files from before `kept` was listed are candidates. Newer ones may belong to a backup
+    # that has just begun.
     sizes = dict(found.objects)
     for entry in removed:
         sizes.update({one.path: one.bytes for one in entry.objects()})
@@ -160,10 +164,11 @@ async def _collect(
 
 
 async def _possible_bases(destination: Destination, entry: Entry, ids: set[str]) -> set[str]:
-    """The backups among `ids` whose objects a backup of another version may need.
+    """Return the ids of the backups whose data files the backup `entry` may reuse, so that pruning
+    spares them.
 
-    Its manifest cannot be parsed, so these are all backups that began no later. In case a clock
-    was wrong, they also include each backup whose id appears in the manifest's text.
+    `entry` comes from another release, and its manifest cannot be parsed. So this takes every
+    backup in `ids` that began no later, or whose id appears in the manifest's text.
     """
     paths = catalog.progress_path(entry.id), catalog.manifest_path(entry.id)
     text = b"".join([await destination.get(path) or b"" for path in paths])

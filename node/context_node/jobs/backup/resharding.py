@@ -40,7 +40,8 @@ PART_BYTES: Final = 512 << 10
 """Target size of one restore request. The last batch may exceed it."""
 
 WAITING_BYTES_MAX: Final = 32 << 20
-"""Maximum bytes buffered for all shards together. With many shards, this makes requests smaller."""
+"""Maximum bytes that a restore buffers while it collects rows into one request per shard. With many
+shards, requests are made smaller to stay within it."""
 
 
 @dataclass(slots=True)
@@ -52,8 +53,8 @@ class RestorePlan:
     shards: int
     policies: list[PolicyRecord]
     erasures: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
-    """The erasures since the backup, as (context id, seq) by target shard. Seq 0 means the whole
-    context."""
+    """The messages that were erased after the backup, and that the restore must erase again:
+    (context id, seq) pairs by target shard. Seq 0 means the whole context."""
     read_messages: int = 0
     """Number of messages read from the backup so far, for the progress bar."""
 
@@ -107,12 +108,14 @@ def restore_id(manifest: Manifest) -> str:
 
 
 def backup_id_in(restored: str) -> str:
-    """The id of the backup in a `restore_id`."""
+    """Extract the backup's id from the id of a restore, which has the form
+    `BACKUP/CLUSTER/VERSION`."""
     return restored.partition("/")[0]
 
 
 def cluster_id_in(restored: str) -> str:
-    """The id of the cluster that made the backup in a `restore_id`."""
+    """Extract the backed-up cluster's id from the id of a restore, which has the form
+    `BACKUP/CLUSTER/VERSION`."""
     return restored.partition("/")[2].partition("/")[0]
 
 
@@ -123,8 +126,8 @@ async def plan_restore(
     on_progress: Callable[[int], None] = lambda _messages: None,
     known: KnownErasures | None = None,
 ) -> RestorePlan:
-    """Verify a whole backup, and find which of the `known` erasures the restore must repeat. Raises
-    `BackupError`."""
+    """Prepare a restore: read and verify the whole backup, and look up in `known` which of its
+    contexts and messages have been erased since. Raises `BackupError`."""
     plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
     messages = 0
     for old in manifest.shards:
@@ -144,9 +147,10 @@ async def plan_restore(
 
 
 async def _newest_policies(destination: Destination, manifest: Manifest) -> list[PolicyRecord]:
-    """Return the newest version of each named policy in a backup. A shard's copy can be newer than
-    the original, if the shard was read later or the cluster's metadata was lost."""
+    """Return the newest version of each named policy in a backup."""
     policies = await read_policies(destination, manifest)
+    # A shard's copy can be newer than the original, if the shard was read later or the cluster's
+    # metadata was lost.
     rows = [row for group in (*policies.shards, policies.system) for row in group]
     newest = {row.name: row for row in sorted(rows, key=lambda row: row.generation)}
     return [policy_decoder.decode(row.record).record for _, row in sorted(newest.items())]

@@ -53,14 +53,14 @@ TIME_MAX_MS: Final = 253_402_300_799_999
 """The end of the year 9999, the latest RFC 3339 timestamp."""
 
 MESSAGE_TOKENS_MAX: Final = 100_000_000_000
-"""Maximum number of tokens of one message. Messages that came by HTTP have fewer (at most ten
-million per part), and the sum over a window fits in 63 bits."""
+"""The largest token count that a restored message may claim. It is above anything that the API
+accepts, and low enough that a window's total fits in 63 bits."""
 
 WINDOW_ITEMS_MAX: Final = 1_000_000
 
 DEPTH_MAX: Final = 128
-"""Maximum nesting of JSON, in levels of objects and arrays: twice the limit for requests, and far
-below the decoder's own limit, which differs between replicas."""
+"""Maximum nesting depth of restored JSON, twice the limit for requests. It is far below the depth
+at which the decoder fails, which can differ between nodes, so all replicas accept the same data."""
 
 MALFORMED: Final = (
     msgspec.MsgspecError,
@@ -71,7 +71,7 @@ MALFORMED: Final = (
     ArithmeticError,
     RecursionError,
 )
-"""Exceptions that reading a value of the wrong shape may raise."""
+"""The exceptions to catch when decoding data from a backup or the archive that may be damaged."""
 
 
 class _Part(msgspec.Struct):
@@ -95,7 +95,9 @@ _objects = msgspec.json.Decoder(dict[str, Any])
 
 
 def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
-    """Validate message `seq`. Returns its id. Raises one of `MALFORMED`."""
+    """Check that a restored message is well-formed, has this seq, and matches its stored token
+    counts (`packed_info`). Returns its client-chosen id, if any. Raises one of the exceptions in
+    `MALFORMED`."""
     body, info = _bodies.decode(body_json), info_decoder.decode(packed_info)
     _check_depth(body_json)
     is_sound = (
@@ -119,13 +121,14 @@ def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
 
 
 def message_id(body: bytes) -> str | None:
-    """Return the client's id in a message's JSON, or None if it has none."""
+    """Return the id that the client gave a message, from the message's JSON. None if it has no
+    id."""
     return _bodies.decode(body).id
 
 
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
-    """Rebuild a window's items from its stored form. Raises one of `MALFORMED` if it refers to
-    message parts that do not exist."""
+    """Rebuild a restored window's contents from its stored description (`extents`) and the messages
+    that this refers to. Raises one of the exceptions in `MALFORMED` if the two do not match."""
     items = restore_items(extents, messages)
     for item in message_items(items):
         edited = *item.skipped, *item.cleared, *item.stripped
@@ -135,7 +138,8 @@ def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo
 
 
 def check_rewrite(version: int, record: bytes) -> None:
-    """Validate the record of a past window. Raises one of `MALFORMED`."""
+    """Validate a restored row that describes what a context's window contained at an earlier
+    `version`. Raises one of the exceptions in `MALFORMED`."""
     rewrite = read_rewrite(record)
     # The record of a restore from an archive has no last seq.
     last_seq = SEQ_MASK if rewrite.last_seq == -1 else rewrite.last_seq
@@ -176,8 +180,8 @@ def check_policy(record: PolicyRecord) -> None:
 
 
 def parse_record(record: bytes) -> DecodedRecord:
-    """Decode and validate a context's record. The result depends only on the bytes, so all replicas
-    agree. Raises `Unprocessable`."""
+    """Decode and validate a restored context's settings, counters and window. The result depends
+    only on the bytes, so all replicas agree. Raises `Unprocessable`."""
     try:
         meta, window = read_record(record)
         problem = (

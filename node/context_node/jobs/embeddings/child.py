@@ -1,9 +1,11 @@
-"""The process of a local model: `python -m context_node.jobs.embeddings.child MODEL`.
+"""The child process that runs a local embedding model: `python -m
+context_node.jobs.embeddings.child MODEL`.
 
-It writes one line of JSON when it is ready: `{}` or `{"error": …}`. Then it reads lines with
-`[number, text]` and writes `{"number": …, "vector": […]}` for each. It ends with its input.
+It prints one line of JSON once the model is loaded: `{}` or `{"error": …}`. Then it reads lines
+with `[number, text]` and prints `{"number": …, "vector": […]}` for each, until standard input is
+closed.
 
-Each text runs alone, so its vector does not depend on the others of a batch.
+Texts are embedded one at a time, so that a vector never depends on other texts in a batch.
 """
 
 import json
@@ -27,7 +29,8 @@ class LoadError(Exception):
 
 
 class OnnxModel:
-    """A text encoder with its tokenizer, on one thread. Raises `LoadError`."""
+    """An ONNX embedding model with its tokenizer, which runs on one CPU thread. The constructor
+    raises `LoadError` if the model cannot be loaded."""
 
     def __init__(self, name: str) -> None:
         try:
@@ -99,6 +102,7 @@ def main() -> None:
     output = os.fdopen(os.dup(1), "w", encoding="utf-8")
     os.dup2(2, 1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node, which ends this process.
+    # The node's requests come first when both processes compete for a CPU.
     os.nice(5)
 
     def write(response: dict[str, Any]) -> None:

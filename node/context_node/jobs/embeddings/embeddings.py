@@ -23,7 +23,8 @@ RELATED_MAX: Final = 100
 """Maximum number of messages that semantic matching adds to a search."""
 
 READ_BYTES: Final = 1 << 20
-"""Size of the vectors that are compared in one step. Other searches run between two steps."""
+"""Bytes of stored vectors that a search compares with its query before it lets other searches
+run."""
 
 
 class Related(NamedTuple):
@@ -35,7 +36,8 @@ class Related(NamedTuple):
 
 
 class Embeddings:
-    """A node's semantic search. The caller must run `indexer` and pass it every shard event."""
+    """Searches a node's messages by meaning. To keep the vectors current, the caller must run
+    `indexer.run`, and call `indexer.note` whenever a context changes."""
 
     def __init__(
         self,
@@ -54,8 +56,9 @@ class Embeddings:
     async def related(
         self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf
     ) -> Related:
-        """Find the messages of a branch that are closest in meaning to `text`. If the model fails,
-        or exceeds `wait_s` or its own timeout, the result is empty and marked "unavailable"."""
+        """Find a context's messages that are closest in meaning to `text`, among the seqs in
+        `branch`. If the embedding model fails or takes longer than `wait_s` or its own timeout, the
+        result is empty and marked "unavailable"."""
         if not (text := model_input(text)):
             return Related({}, "complete")
         query, fingerprint = await self._model.query(text, wait_s), self._model.fingerprint
@@ -105,7 +108,8 @@ class Embeddings:
 
 
 def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:
-    """Split a branch's seqs up to `last` into groups of at most `count`."""
+    """Split the seqs in `branch`, up to `last`, into groups of at most `count`, so that their
+    vectors can be read in small steps. Each group is a list of ranges."""
     for first in range(1, last + 1, count):
         if ranges := branch.between(first, min(last, first + count - 1)):
             yield ranges

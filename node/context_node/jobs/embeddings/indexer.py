@@ -1,11 +1,10 @@
 """Keeps a node's embedding vectors up to date with the messages in its replicas.
 
-An event only names a context, which is then compared with its stored `Progress`. Changes without
-events are found too, because each shard is scanned whenever this process opens a new database for
-it.
+When a context changes, the indexer embeds its new messages and deletes the vectors of erased ones.
+After a restart or a Raft snapshot, it scans the whole shard for changes that it has missed.
 
-Invariant: deleting never waits for the model, and a vector that was computed before an erasure is
-not stored after it.
+Invariant: deleting vectors never waits for the embedding model, and a message's vector is never
+stored after the message was erased.
 """
 
 import asyncio
@@ -51,16 +50,18 @@ BATCH_TEXTS: Final = 32
 Text Embeddings Inference server."""
 
 BATCH_BYTES: Final = 1 << 20
-"""Size at which a batch stops taking more messages from one context."""
+"""Maximum bytes of messages to read from one context for one call to the embedding model."""
 
 PAGE_CONTEXTS: Final = 200
-"""Number of contexts that are examined before other tasks run."""
+"""Number of contexts that the indexer checks for missing or obsolete vectors before it lets other
+tasks run."""
 
 LINGER_S: Final = 0.02
 """How long an idle indexer waits for further messages, so that they share a batch."""
 
 WATCH_S: Final = 0.5
-"""Interval between checks for erasures and new replicas."""
+"""Seconds between the indexer's checks for erased messages whose vectors must be deleted, and for
+shards that have moved to or from this node."""
 
 PROBE_S: Final = 60.0
 """Interval between checks that the embedding model in use has not been replaced."""
@@ -134,21 +135,25 @@ class Indexer:
         self._erased: set[str] = set()
         """The contexts that may have vectors to delete."""
         self._examined: dict[int, object] = {}
-        """The database last checked for each shard, to notice when it is replaced. None for a shard
-        that is not on this node."""
+        """For each shard, the database object against which its vectors were last checked, or None
+        if the shard is not on this node. A different object, as after a Raft snapshot, causes a new
+        check."""
         self._changing = asyncio.Lock()
-        """The lock that makes reading and updating the contexts' progress atomic."""
+        """Serializes changes to the vector database, so that storing new vectors cannot race with
+        deleting those of erased messages."""
         self._has_work = asyncio.Event()
 
     @property
     def queued(self) -> int:
-        """Number of waiting contexts. A shard that is still to be examined counts as one."""
+        """The approximate number of contexts that wait to be embedded. A shard that has not been
+        scanned for such contexts yet counts as one."""
         unexamined = self._shards.count - len(self._examined)
         return len(self._queue) + len(self._batch) + len(self._scans) + unexamined
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Queue the work that a change to a context requires. This must be cheap, because it runs
-        for every message."""
+        """React to a change of a context: queue its new messages for embedding, and its erased
+        messages for deletion of their vectors. This must be cheap, because it runs for every
+        message."""
         if event.kind == "restored":
             self._examined.pop(replica.shard, None)
         elif event.kind in ("purged", "message_erased"):
@@ -178,8 +183,11 @@ class Indexer:
             self._store.close()
 
     async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
-        """Run a job on the vector database's thread. Raises `RunError`. If the database is damaged
-        or a deletion fails, it is removed and rebuilt."""
+        """Run `job` on the vector database's thread, and raise `RunError` if the database fails.
+
+        A failure also deletes the database file, so that all vectors are computed anew. The
+        exception is a full disk, unless the job was deleting vectors (`is_deleting`).
+        """
         if self._worker.is_closed:
             raise RunError("store", "The node is stopping.")
         try:
@@ -244,8 +252,8 @@ class Indexer:
                 retry += 1
 
     async def _adopt(self, fingerprint: bytes) -> None:
-        """Start using the model with this fingerprint, after deleting the vectors of any other
-        model."""
+        """Start using the embedding model that `fingerprint` identifies. If the stored vectors come
+        from another model, delete them and have all messages embedded again."""
         async with self._changing:
             name, stored = await self.in_thread(self._store.model)
             if name != self._name or not is_same_model(stored, fingerprint):
@@ -310,7 +318,8 @@ class Indexer:
             self._queue |= dict.fromkeys(again)
 
     async def _step(self, progress: Progress, count: int) -> _Step | None:
-        """The next `count` messages of a context; None if they cannot be read now."""
+        """Read up to `count` of a context's messages that are not embedded yet. Returns None if
+        they cannot be read now."""
         replica = self._replica(progress.shard)
         try:
             context = None if replica is None else replica.context(progress.id)
@@ -345,8 +354,9 @@ class Indexer:
                 self.counters.messages += 1
 
     async def _store_steps(self, steps: Sequence[_Step], fingerprint: bytes) -> list[str]:
-        """Store the vectors of the contexts that have had no erasure since their messages were
-        read. Returns the contexts with more to do."""
+        """Store newly computed vectors, and return the ids of the contexts that still have messages
+        to embed. Vectors are discarded if the model changed, or a message of their context was
+        erased, while they were computed."""
         async with self._changing:
             if not fingerprint or fingerprint != self._model.fingerprint:
                 return self._batch
@@ -381,8 +391,9 @@ class Indexer:
             await asyncio.sleep(WATCH_S)
 
     async def _examine(self, shard: int) -> None:
-        """Check all of a shard's vectors after changes that send no events: a restart, a snapshot,
-        a restore, or the shard's move to another node."""
+        """Check all of a shard's vectors against its contexts, if the indexer may have missed
+        changes. That is so after a restart, a Raft snapshot, a restore, or the shard's move to
+        another node."""
         replica = self._replica(shard)
         if replica is None and not self._has_left(shard):
             self._examined.pop(shard, None)
@@ -401,8 +412,8 @@ class Indexer:
         return self._shards.closed_reason is None and self._shards.held(shard) is None
 
     async def _reconcile(self, context_ids: Sequence[str]) -> list[tuple[Progress, ContextMeta]]:
-        """Delete these contexts' obsolete vectors, such as those of erased messages. Returns the
-        progress and the record of each context that still exists."""
+        """Delete these contexts' obsolete vectors, such as those of erased messages. For each
+        context that still exists, return how far it is embedded and its current state."""
         async with self._changing:
             found = await self.in_thread(partial(self._store.progress, context_ids))
             gone, kept, present = [], [], []
@@ -428,9 +439,9 @@ class Indexer:
         return present
 
     def _metas(self, context_ids: Sequence[str]) -> dict[str, ContextMeta | None]:
-        """Read the records of contexts without loading their windows. A context that is not on this
-        node maps to None. If its replica cannot be read, it is left out and the shard is checked
-        again later."""
+        """Look up the state of each context, without loading its messages. A context that does not
+        exist on this node maps to None. A context whose shard cannot be read right now is left out,
+        and that shard is checked again later."""
         metas: dict[str, ContextMeta | None] = {}
         for context_id in context_ids:
             shard = shard_for(context_id, self._shards.count)

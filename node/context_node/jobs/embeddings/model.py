@@ -55,8 +55,9 @@ MISSES_MAX: Final = 3
 PAUSE_S: Final = 5.0
 
 SAME_COSINE: Final = 0.98
-"""Minimum cosine similarity between two vectors of one text for them to count as the same model's.
-Hosted models vary a little between calls."""
+"""To detect that an endpoint has switched its embedding model, fixed texts are embedded again. The
+model counts as unchanged if old and new vectors have at least this cosine similarity. It is below
+1, because hosted models vary a little between calls."""
 
 PROBES: Final = (
     "The tide was low when the survey of the harbour wall began.",
@@ -94,11 +95,14 @@ class Model:
 
     def __init__(self, name: str, options: EmbeddingOptions) -> None:
         self.fingerprint = b""
-        """The vectors of `PROBES`, which identify the model in use. Empty while it is disabled."""
+        """The embedding model's vectors for a few fixed texts, which show whether the model has
+        been replaced. Empty while the model is disabled."""
         self.is_suspect = False
-        """Whether a query has failed since the model was last checked."""
+        """Whether embedding a search query has failed since the model's last health check. If so,
+        the indexer checks the model again at once."""
         self.is_used = False
-        """Whether the model was called since it was last checked."""
+        """Whether the embedding model was called since its last health check. An idle model gets no
+        periodic checks."""
         self._provider = LocalModel(name) if options.url is None else Endpoint(options.url, options)
         self._timeout_s = options.timeout_s
         self._loop = asyncio.get_running_loop()
@@ -121,8 +125,8 @@ class Model:
         return b"".join(vectors)
 
     def adopt(self, fingerprint: bytes) -> None:
-        """Enable the model with this fingerprint. The vectors of any other model must already be
-        deleted."""
+        """Enable the embedding model for searches. `fingerprint` identifies it, as returned by
+        `probe`. The caller must already have deleted the stored vectors of any other model."""
         if fingerprint != self.fingerprint:
             self.forget_queries()
         self.fingerprint, self._misses = fingerprint, 0
@@ -202,8 +206,8 @@ class Model:
 # --- an endpoint --------------------------------------------------------------------------------
 
 NUMBER_BYTES_MAX: Final = 40
-"""Bytes allowed for each number of a vector, including indentation, when limiting a response's
-size."""
+"""An upper bound on the bytes that one number of a vector takes in JSON, with indentation. It is
+used to limit the size of an embedding API's response."""
 
 _ADVICE: Final = {
     401: "check `embeddings_key_file`",
@@ -238,10 +242,11 @@ class Endpoint:
         self._calls = HttpCalls()
 
     async def start(self) -> None:
-        """An endpoint needs no preparation."""
+        """Do nothing, because a remote model, unlike a local one, need not be loaded."""
 
     async def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """A vector for each text. Raises `RunError`. The caller limits the time."""
+        """Request an embedding vector for each text from the API. Raises `RunError`. The caller
+        must set a timeout."""
         headers = self._headers()
         body = msgspec.json.encode({"model": self._options.model, "input": texts})
         bytes_max = len(texts) * DIMENSIONS_MAX * NUMBER_BYTES_MAX
@@ -309,7 +314,8 @@ class LocalModel:
                 raise RunError("config", reason)
 
     async def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """A vector for each text. Raises `RunError`. The caller limits the time."""
+        """Have the child process compute an embedding vector for each text. Raises `RunError`. The
+        caller must set a timeout."""
         return [await self._embed_one(text) for text in texts]
 
     async def _embed_one(self, text: str) -> bytes:
@@ -370,8 +376,12 @@ def cosines(query: bytes, joined: bytes) -> Floats:
 
 
 def closeness(found: Floats, unrelated: Floats) -> Floats:
-    """Rescale cosine similarities so that they are comparable across models: the median becomes 0,
-    and an exact match 1. The cosines of `unrelated` texts stabilize the median in a short
-    conversation."""
+    """Rescale the cosine similarities `found` so that they are comparable across embedding models:
+    their median becomes 0, and an exact match 1.
+
+    `unrelated` has the query's similarities to unrelated texts. They count towards the median,
+    which would otherwise be unreliable in a short chat.
+    """
+    # The cap prevents a division by zero when most messages equal the query.
     ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))
     return (found - ordinary) / (1 - ordinary)

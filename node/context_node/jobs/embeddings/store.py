@@ -48,18 +48,19 @@ class EmbeddingCounters:
 
 
 class Progress(NamedTuple):
-    """How far a context is embedded."""
+    """Records up to which message a context's embedding vectors have been computed."""
 
     id: str
     shard: int
     incarnation: int
     created_at_ms: int
-    """The context's creation time. With `incarnation`, it tells apart contexts that reused an
+    """The context's creation time, which helps to tell it from a deleted context with the same
     id."""
     seq: int
     """The seq up to which the context's messages are embedded."""
     erasures: int
-    """Number of the context's erasures that have been applied to its vectors."""
+    """How many erasures the context had when its vectors were last updated. If it has more now,
+    some vectors must be deleted."""
 
 
 Row = tuple[int, bytes]
@@ -97,12 +98,13 @@ class VectorStore:
             connection.close(force=True)
 
     def reset(self) -> None:
-        """Remove the file. The next call creates an empty one."""
+        """Delete the database file with all vectors. The next access creates an empty database."""
         self.close()
         remove_vectors(self._data_dir)
 
     def model(self) -> tuple[str, bytes]:
-        """The name and the fingerprint of the model that made the vectors; empty without one."""
+        """Return the name of the embedding model that made the stored vectors, and the sample
+        vectors that identify it. Both are empty in a new database."""
         rows = self._database.execute("SELECT name, fingerprint FROM model").fetchall()
         return cast(tuple[str, bytes], rows[0]) if rows else ("", b"")
 
@@ -123,7 +125,8 @@ class VectorStore:
         return {row[0]: Progress(*row) for row in json.loads(text)}
 
     def ids(self, shard: int, after: str, limit: int) -> list[str]:
-        """The first contexts of a shard with an id above `after`, in order."""
+        """List up to `limit` ids of a shard's contexts in the vector database, in order, starting
+        after the id `after`."""
         text = self._database.execute(
             "SELECT json_group_array(id)"
             " FROM (SELECT id FROM contexts WHERE shard=? AND id>? ORDER BY id LIMIT ?)",
@@ -145,7 +148,7 @@ class VectorStore:
         return json.loads(seqs), joined or b""
 
     def add(self, batch: Iterable[tuple[Progress, Sequence[Row]]]) -> None:
-        """Store vectors with the progress of their contexts, all or none."""
+        """Store new vectors, and how far each context is now embedded, in one transaction."""
         with self._database as database:
             for progress, rows in batch:
                 base = self._put(progress)
@@ -153,8 +156,9 @@ class VectorStore:
                 database.executemany("INSERT OR REPLACE INTO vectors VALUES(?, ?)", keyed)
 
     def delete(self, gone: Iterable[str], kept: Iterable[tuple[Progress, Sequence[int]]]) -> None:
-        """Delete all vectors of the contexts in `gone`. For each context in `kept`, delete the
-        vectors of the listed seqs and of all messages after its progress."""
+        """Delete all vectors of the contexts in `gone`, and some vectors of those in `kept`. For
+        each (progress, seqs) in `kept`, these are the vectors of `seqs` and of all messages after
+        `progress.seq`."""
         between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
         with self._database as database:
             for context_id in gone:

@@ -20,7 +20,8 @@ import aiohttp
 import msgspec
 
 RESPONSE_BYTES_MAX = 1 << 20
-"""Maximum size of a response, and of a line from a child process."""
+"""Maximum size of an HTTP response from a model or a webhook, and of an output line from a child
+process."""
 
 CONNECTIONS_MAX = 64
 KEY_BYTES_MAX = 64 * 1024
@@ -28,8 +29,7 @@ KEY_BYTES_MAX = 64 * 1024
 
 class RunError(Exception):
     """A call to a model or a webhook gave no usable result. `cause` is a stable label for metrics.
-    Any reader of the context may see the message, so it must not have contents, addresses or
-    keys."""
+    API clients can see the error's text, so it must not contain chat content, URLs or keys."""
 
     def __init__(self, cause: str, message: str, *, blames_endpoint: bool = True) -> None:
         super().__init__(message)
@@ -39,7 +39,8 @@ class RunError(Exception):
 
 
 class Refused(RunError):
-    """An endpoint works, but rejects this particular input. Other contexts keep using it."""
+    """A model or a webhook rejected one particular input, for example as too long. This does not
+    count as an outage."""
 
     def __init__(self, cause: str, message: str) -> None:
         super().__init__(cause, message, blames_endpoint=False)
@@ -72,8 +73,8 @@ class HttpCalls:
     async def post(
         self, url: str, body: bytes, headers: Mapping[str, str], bytes_max: int = RESPONSE_BYTES_MAX
     ) -> tuple[int, bytes]:
-        """Send JSON. Returns the status and the response. Raises `RunError`. The caller limits the
-        time."""
+        """POST a JSON body, and return the response's status and body. Raises `RunError`. The
+        caller must set a timeout."""
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX),
@@ -146,19 +147,19 @@ async def stop_child(process: Process) -> None:
 
 
 def _find_proxy(url: str) -> str | None:
-    """The proxy for an address: many clusters reach the internet only through `HTTPS_PROXY`.
-
-    With `trust_env`, aiohttp would look for it in a thread for each call. It would also refuse to
-    send a key to a host that `~/.netrc` names."""
+    """Return the proxy for `url` from environment variables such as `HTTPS_PROXY`, or None."""
+    # aiohttp's `trust_env` would do this in a thread for each call. It would also refuse to send an
+    # API key to a host that `~/.netrc` names.
     parts = urlsplit(url)
     return None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
 
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
-    """Raise `RunError` unless the status is 2xx, or `Refused` if the endpoint rejects the content.
+    """Raise `RunError` unless the HTTP status is 2xx. The error is of the subclass `Refused` if the
+    server rejected the request's content.
 
-    The error includes the endpoint's error code and a hint. `advices` overrides the hints by
-    status.
+    Its text has the error code from the body `data`, and a hint for the user. `advices` maps
+    statuses to hints, and replaces the default hints.
     """
     if not 200 <= status < 300:
         code = _error_code(data)

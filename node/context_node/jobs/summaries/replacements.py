@@ -56,8 +56,8 @@ REMINDER = "Now write the summary, as your instructions say. Do not go on with t
 instead of summarizing it."""
 
 BYTES_AT_ONCE = 32 << 10
-"""Maximum size of messages converted to a transcript on the event loop, which takes up to 0.5 ms.
-Larger inputs use a thread."""
+"""Messages to summarize are converted to plain text on the event loop up to this size, which takes
+at most 0.5 ms. Larger inputs are converted in a thread."""
 
 HEADING_TOKENS = 40
 """Tokens reserved for the heading of a summary."""
@@ -187,10 +187,11 @@ async def _ask_anthropic(
 
 
 def to_transcript(messages: bytes) -> str:
-    """Convert a JSON array of messages to one plain text, with tool calls but without reasoning.
+    """Convert a JSON array of messages to one plain text for the summarizing model, with tool calls
+    but without reasoning.
 
-    Providers would often reject the same messages as a chat, because they may begin with a tool
-    result or use tools that the request does not declare.
+    Sent as chat messages, they would often be rejected, because they may begin with a tool result
+    or use tools that the request does not declare.
     """
     return "\n\n".join(
         f"[{'earlier summary' if message.get('covers') else message['role']}]\n{text}"
@@ -211,8 +212,8 @@ def _join_text(blocks: list[dict[str, Any]]) -> str:
 
 
 def _checked(text: object, reason: object) -> str:
-    """Return a summary's text without reasoning. Raises `RunError` if the finish `reason` shows a
-    refusal or truncation, since a truncated summary lacks the newest messages."""
+    """Return the summary in a model's answer, without any `<think>` block. Raises `RunError` if the
+    finish `reason` shows that the model refused or was cut off."""
     if reason in _REFUSED:
         raise RunError(
             "refused", f"The model refused to write a summary ({reason}).", blames_endpoint=False
@@ -223,6 +224,7 @@ def _checked(text: object, reason: object) -> str:
     text = (text or "").rpartition("</think>")[2].strip()
     if text.startswith("<think>"):
         text = ""
+    # A truncated summary is useless, because it omits the newest of the messages.
     if reason in _CUT:
         if not text:
             raise RunError("too_long", "The model used all its tokens before it wrote an answer.")
@@ -290,8 +292,8 @@ PARTS_MAX = 256
 DEPTH_MAX = 64
 
 TOLERANCE = 1.25
-"""The factor by which a replacement may exceed its token limit, because its author may use another
-tokenizer."""
+"""The factor by which a summary or a webhook's result may exceed its token limit. The model or
+webhook may count tokens differently than the node."""
 
 _ROLE = re.compile("[a-z_]{1,32}")
 
@@ -308,7 +310,8 @@ def read_replacement(given: Any) -> list[NewMessage]:
 
 
 async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
-    """Raise `RunError` if a replacement exceeds its token limit by more than `TOLERANCE`."""
+    """Raise `RunError` if the summary or webhook result `messages` has more than `run.max_tokens *
+    TOLERANCE` tokens."""
     parts = [part for message in messages for part in message.parts]
     counts = (_count_message(run.tokenizer, message.parts) for message in messages)
     await vocabularies.load(run.tokenizer)

@@ -1,11 +1,13 @@
-"""Calls summarizing models and webhooks (compactors) for the shards that this node leads.
+"""Shortens full windows by calling summarizing models and webhooks, for the shards that this node
+leads.
 
-A context has at most one compaction at a time, and the node at most `compactions_max`. A free slot
-goes to the tenant with the fewest running. A failure leaves the window unchanged, and is retried
-with exponential backoff.
+A context has at most one such call at a time, and the node at most `compactions_max`. The tenant
+with the fewest running calls goes next. A failure leaves the window unchanged, and is retried with
+exponential backoff.
 
-If a compactor keeps failing for a tenant, a circuit breaker pauses that tenant's calls to it, and
-summaries are reported as unhealthy. A new key or a change of the policy ends the pause.
+If a model or webhook keeps failing for a tenant, a circuit breaker pauses that tenant's calls to
+it, and the cluster's status reports the problem. A new API key or a change of the policy ends the
+pause.
 """
 
 import asyncio
@@ -48,36 +50,41 @@ from context_windows.preparation.new_messages import NewMessage
 logger = logging.getLogger("contextstore.compactors")
 
 LOOK_S = 0.25
-"""Maximum interval between checks for contexts that are ready to be compacted."""
+"""Maximum seconds between checks for contexts whose summary can be started."""
 
 BACKOFF_MAX_S = 600.0
 
 KEY_BACKOFF_MAX_S = 20.0
-"""Maximum backoff after a missing or rejected API key. It is short, because a context's backoff is
-stored in the log, where a new key cannot end it. The circuit breaker limits the calls."""
+"""Maximum delay before a summary is retried after the model's API key was missing or rejected. It
+is short, because correcting the key does not end a delay that has begun. The circuit breaker still
+limits the calls."""
 
 PAUSED_MS = 5_000
-"""How long a context waits when its endpoint is at its concurrency limit or keeps failing. A slot
-that becomes free ends the first kind of wait early."""
+"""How long a context's summary is postponed if its model or webhook keeps failing, or has too many
+calls running. A context that waits only for a running call starts as soon as that ends."""
 
 WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 """The number of attempts, and the pause between them, to store a summary while the shard is
 leaderless or overloaded."""
 
 WORKING_S = 900.0
-"""For this long after a policy's last success, a rejected request is blamed on the context alone.
-Later the policy shows the error too, because providers also return 400 for wrong parameters or
-missing credit."""
+"""How long a successful summary counts as proof that a policy's settings work.
+
+A provider's status 400 can mean that one chat is unacceptable, or that the settings or the credit
+are at fault. Within this time the error is reported only on the context, and afterwards on the
+policy too.
+"""
 
 REFUSED_CONTEXTS_MIN = 3
 """Summaries are reported as unhealthy once an endpoint has rejected this many contexts, and
 accepted none, for `WORKING_S`."""
 
 REVIEW_S = 1.0
-"""Interval between updates of the health of summaries."""
+"""Seconds between updates of the health status that says whether summarizing models and webhooks
+work."""
 
 STOP_S = 2.0
-"""Maximum time by which a running compaction delays the node's shutdown."""
+"""Maximum seconds that a stopping node spends on recording that a running summary was cancelled."""
 
 _LATE = VersionConflict, ContextNotFound, ContextTombstoned
 """The errors that mean that the context changed or was deleted before its summary arrived."""
@@ -85,17 +92,18 @@ _LATE = VersionConflict, ContextNotFound, ContextTombstoned
 
 @dataclass(slots=True)
 class CompactorCounters:
-    """The totals of background compactions, which are exported as metrics."""
+    """Metrics of the node's background calls to summarizing models and webhooks."""
 
     running: int = 0
     done: int = 0
     seconds: float = 0.0
-    """Total duration of all compactions."""
+    """Total seconds spent on background summaries and webhook calls, including failed ones."""
 
 
 @dataclass(slots=True)
 class _Failing:
-    """A model or webhook that has only failed for one tenant since `since_s`."""
+    """Tracks a summarizing model or webhook whose calls for one tenant have all failed since the
+    time `since_s`."""
 
     policy: str
     compactor: Compactor
@@ -112,10 +120,11 @@ class _Failing:
 
 
 class Compactors:
-    """Runs a node's background compactions, which call summarizing models and webhooks.
+    """Shortens full windows in the background, by having a model or a webhook replace their old
+    messages.
 
-    `jitter` returns random numbers in [0, 1). `tenant_of` maps a context id to its tenant; by
-    default all contexts share one.
+    `jitter` returns random numbers in [0, 1). `tenant_of` maps a context id to its tenant, so that
+    tenants get a fair share of the calls.
     """
 
     def __init__(
@@ -142,15 +151,19 @@ class Compactors:
         self._tenant_of = tenant_of
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
-        """The contexts being compacted, each with its endpoint's address, or "" until that is
-        known."""
+        """The contexts for which a summary is in progress, each with the address of its model or
+        webhook, or "" until that is known."""
         self._paused: dict[Key, str] = {}
-        """The last error for each busy context whose circuit breaker is open. Its compaction fails
-        without a call, so that its window shows the warning."""
+        """The contexts whose summary is about to be skipped, because their model or webhook keeps
+        failing. Each maps to the last error, which is recorded so that the context's window shows a
+        warning."""
         self._served_s: dict[str, float] = {}
-        """When each tenant last started a compaction, for fair scheduling."""
+        """When each tenant last started a summary, so that the tenant that has waited longest can
+        go next."""
         self._works_until_s: dict[str, float] = {}
-        """For each policy, the time until which its last success shows that its settings work."""
+        """For each policy, the time until which its settings are assumed to be correct, because a
+        summary has recently succeeded. Until then, a rejected request is blamed on the context and
+        not on the policy."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
@@ -159,7 +172,8 @@ class Compactors:
         return self.circuits.open_count(self._loop.time())
 
     async def run(self) -> None:
-        """Start compactions as contexts need them, until cancelled."""
+        """Keep starting summaries and webhook calls for the contexts whose windows are full, until
+        cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._keep_reviewing(), name="failing compactors")
@@ -178,7 +192,8 @@ class Compactors:
             await self._calls.close()
 
     async def _keep_reviewing(self) -> None:
-        """Periodically drop outdated failures, and derive the health of summaries from the rest."""
+        """Periodically update `health` to say whether a summarizing model or webhook keeps failing.
+        Failures are forgotten once they are old, or their API key or policy has changed."""
         while True:
             for config, one in list(self._failing.items()):
                 if (
@@ -200,9 +215,9 @@ class Compactors:
         self.circuits.note(config, self._loop.time(), has_failed=False)
 
     def _candidates(self) -> list[Key]:
-        """Return the waiting contexts in fair order: first the tenant with the fewest running
-        compactions, then the tenant served longest ago, then the context that has waited
-        longest."""
+        """Return the contexts that wait for a summary, in the order in which to start them. Tenants
+        with fewer running summaries come first, then those served longest ago. Within a tenant, the
+        longest wait comes first."""
         if len(self._busy) >= self._options.compactions_max:
             return []
         waiting: defaultdict[str, list[Key]] = defaultdict(list)
@@ -217,13 +232,15 @@ class Compactors:
         return [key for tenant in tenants for key in waiting[tenant]]
 
     def _full_addresses(self) -> set[str]:
-        """Return the endpoints that may not start another compaction. One slot is kept for the
-        others, so that a slow endpoint cannot block them."""
+        """Return the addresses of the models and webhooks that may get no further concurrent call.
+        Each may use all but one of the node's `compactions_max` calls, so that a slow server cannot
+        block the others."""
         most = max(1, self._options.compactions_max - 1)
         return {address for address, runs in Counter(self._busy.values()).items() if runs >= most}
 
     async def _work(self, key: Key) -> None:
-        """Compact one context if it is ready. Errors are logged, never raised."""
+        """Have a model or a webhook replace one context's old messages, if that is due. Errors are
+        logged, never raised."""
         began_s = self._loop.time()
         try:
             run = await self._runs.begin(key, partial(self._pause_ms, key))
@@ -253,14 +270,16 @@ class Compactors:
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
-        """Reserve a slot for a context's compaction and return 0, or return how long it must
-        wait."""
+        """Decide whether a context's summary may start now. If so, count it as running and return
+        0. If its model or webhook is too busy or keeps failing, return the milliseconds to wait."""
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
             if (due := self._runs.due.get(key)) is not None:
                 due.address = address
             return PAUSED_MS
         if not self.circuits.allows(config := (tenant, repr(compactor)), self._loop.time()):
+            # A context without an error proceeds once, without a call, so that its window gets the
+            # warning.
             if shows_error:
                 return PAUSED_MS
             self._paused[key] = str(self._failing[config].error)
@@ -301,8 +320,8 @@ class Compactors:
 
     @asynccontextmanager
     async def _charging(self, run: CompactorRun) -> AsyncIterator[list[Any]]:
-        """Yield a list for the model's usage reports, and record them when the block ends, even
-        with a `RunError`."""
+        """Yield a list in which to collect the `usage` of the model's responses. When the block
+        ends, even with a `RunError`, those tokens are added to the tenant's usage."""
         billed: list[Any] = []
         try:
             yield billed
@@ -395,31 +414,32 @@ FAILURES_MAX = 5
 CIRCUIT_BACKOFF = Backoff(first_s=10.0, max_s=300.0)
 
 FORGOTTEN_S = 900.0
-"""Time after which an unused circuit breaker is forgotten. Waiting contexts would have retried
-sooner, so its policy has changed or has no more work."""
+"""Seconds without a call after which the failures of a model or webhook are forgotten. This exceeds
+the longest retry delay, so by then no context is waiting for it."""
 
 
 @dataclass(slots=True)
 class _Circuit:
     failures: int = 0
     until_s: float = 0.0
-    """Time of the next attempt, or of the last failure before the circuit opened."""
+    """While the circuit breaker is open, the time at which the next trial call is allowed. Before
+    it opens, the time of the last failure."""
 
 
 class Circuits:
-    """Circuit breakers for models and webhooks, one per tenant and configuration. Times are
-    monotonic.
+    """Circuit breakers that pause the calls to a model or webhook that keeps failing. Times are
+    monotonic seconds.
 
-    They are not per address, because another policy may call the same address with the right key.
-    They are per tenant, because one tenant's messages may cause timeouts or overlong answers.
+    There is one breaker per tenant and configuration, not per URL. So one policy's wrong API key,
+    or timeouts caused by one tenant's messages, do not pause the others.
     """
 
     def __init__(self) -> None:
         self._failing: dict[Hashable, _Circuit] = {}
 
     def allows(self, config: Hashable, now_s: float) -> bool:
-        """Whether a call may be made now. The first call after a pause makes others wait for its
-        result."""
+        """Return whether the circuit breaker for `config` allows a call now. An open breaker allows
+        a single trial call after each pause."""
         circuit = self._failing.get(config)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return True

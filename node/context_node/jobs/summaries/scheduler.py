@@ -1,15 +1,14 @@
-"""Finds the contexts that need a summary or a webhook call, and reserves the messages to replace.
+"""Finds the contexts whose old messages a model or a webhook should replace, usually by a summary,
+and chooses those messages.
 
-A context is queued when an append lifts its window above the compaction trigger, or when a new
-leader scans its shard. It is checked again before a compaction begins, so the queue may have too
-many contexts, but never too few.
+A context is queued when its window grows beyond the policy's threshold. A shard's new leader finds
+such contexts by a scan. Each is checked again before the call, so the queue may have too many
+contexts, but never too few.
 
-Messages that were evicted before they could be summarized come first, and are read from the
-history.
+If a window overflowed and dropped messages before they were summarized, those are summarized first.
 
-Each attempt (a *run*) reserves its range in the shard's log, so that no other node starts it too.
-`Writes.compact` stores the result like a client's own compaction, and only if the range has not
-changed since.
+Each attempt (a *run*) is recorded in the shard's Raft log, so that no other node starts it too.
+`Writes.compact` stores the result, but only if the chosen messages have not changed meanwhile.
 """
 
 import asyncio
@@ -75,48 +74,54 @@ Key = tuple[int, str]
 
 @dataclass(slots=True)
 class Due:
-    """The scheduling state of a context that waits for compaction."""
+    """The scheduling state of a context that waits for a model or a webhook to shorten its
+    window."""
 
     at_ms: int = 0
     """The earliest time to check the context again, in Unix milliseconds."""
     seen_version: int = -1
-    """The context's version when it was last found to have nothing to compact."""
+    """The context's version when a check last found no messages to summarize. If the next check
+    finds the same version, the context leaves the queue."""
     address: str = ""
-    """The endpoint at which the context waits for a free slot, if any."""
+    """The address of the model or webhook, if the context is waiting because that server has too
+    many calls running. Otherwise empty."""
     tenant: str | None = None
     """The context's tenant, for fair scheduling. None until it is looked up."""
 
 
 def find_compactor(replica: Replica, context: Context, plan: Plan) -> Compactor | None:
-    """Return the model or webhook that compacts a context, if any. A deleted policy has none, so
-    that its endpoint gets no more messages."""
+    """Return the settings of the model or webhook that shortens a context's window. Returns None if
+    the context's policy uses neither, or has been deleted."""
     policy = replica.machine.policies.get(context.meta.config.policy.ref or "")
+    # Once a policy is deleted, its endpoint must get no more messages.
     return None if policy is not None and policy.record.deleted else plan.strategy.compactor
 
 
 def needs_run(context: Context, plan: Plan) -> bool:
-    """Return whether a window is above its compaction trigger, or has evicted messages to
-    summarize."""
+    """Return whether a context needs a summary: its window has grown beyond the policy's threshold,
+    or has dropped messages that are not summarized yet."""
     return bool(context.meta.window.unsummarized) or is_above_trigger(context.window, plan)
 
 
 class DueContexts:
-    """The queue of contexts that wait for compaction. Call `note` for every shard event, and keep
-    `run` running to scan the shards that this node begins to lead."""
+    """The queue of contexts that wait for a model or a webhook to shorten their windows. Call
+    `note` whenever a context changes. Keep `run` running, which finds such contexts in shards that
+    this node begins to lead."""
 
     def __init__(self, shards: ShardDirectory) -> None:
         self._shards = shards
         self._due: dict[Key, Due] = {}
         self._terms: dict[int, int] = {}
-        """The Raft term in which this node, as leader, last scanned each shard."""
+        """For each shard that this node leads, the Raft term in which it was last scanned for
+        contexts that need a summary. A new term causes a new scan."""
         self._changed = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._due)
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Queue the event's context if it needs compaction. This must be cheap, because it runs for
-        every message."""
+        """Queue a changed context if it now needs a summary. This must be cheap, because it runs
+        for every message."""
         context = replica.machine.contexts.get(event.context_id)
         if context is None:
             # After a purge, the next context with this id must not wait for the old one's run.
@@ -146,7 +151,7 @@ class DueContexts:
             self.add(key)
 
     def add(self, key: Key) -> None:
-        """Queue a context to be checked immediately."""
+        """Queue a context for a summary, and cancel any delay that it had in the queue."""
         self._due[key] = Due()
         self.wake()
 
@@ -158,8 +163,9 @@ class DueContexts:
         return self._due.get(key)
 
     def ready(self, now_ms: int, full: Container[str]) -> Iterator[tuple[Key, Due]]:
-        """Yield the contexts to check now, longest waiting first. A context that waits for a slot
-        is included as soon as its endpoint is not in `full`."""
+        """Yield the queued contexts whose summary may be tried now, longest waiting first. `full`
+        has the addresses of the models and webhooks with too many running calls. A context that was
+        postponed for that reason is yielded as soon as its address is no longer in `full`."""
         for key, due in self._due.copy().items():
             is_ready = due.at_ms <= now_ms or (due.address and due.address not in full)
             if is_ready:
@@ -171,13 +177,14 @@ class DueContexts:
         self._changed = asyncio.Event()
 
     async def changed(self, timeout_s: float) -> None:
-        """Wait until a context is queued or a slot is freed, at most `timeout_s`."""
+        """Wait until a context is queued or a running summary ends, for at most `timeout_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
 
     async def run(self) -> None:
-        """Examine each shard once when this node begins to lead it, until cancelled."""
+        """Whenever this node becomes a shard's leader, scan the shard for contexts that need a
+        summary. Runs until cancelled."""
         while True:
             led = {one.shard: one for one in self._shards.all() if one.leads}
             for shard in self._terms.keys() - led.keys():
@@ -222,30 +229,34 @@ T = TypeVar("T")
 # --- runs ----------------------------------------------------------------------------------------
 
 AGAIN_MS = 1_000
-"""Delay before checking a context again, if it had nothing to compact or the reservation failed."""
+"""Delay before a queued context is checked again, if it had no messages to summarize or the start
+of its summary could not be written to the Raft log."""
 
 ERROR_CHARS_MAX = 500
-"""Maximum length of an error that a context shows. A part of it may come from the endpoint."""
+"""Length to which the error of a failed summary is truncated before it is stored with the context.
+Part of the text may come from an external server."""
 
 ITEMS_AT_ONCE = 100
-"""Maximum number of window items processed on the event loop, which takes up to 0.5 ms. For so few,
-switching to a thread costs more than the work."""
+"""For a window with up to this many messages, those to summarize are chosen and encoded on the
+event loop, in at most 0.5 ms. Larger windows use a thread."""
 
 TURN_S = 0.05
-"""Maximum time that a compaction's log entry waits to share an fsync with clients' appends."""
+"""Maximum seconds that a summary's write to the Raft log waits for clients' appends, so that they
+can share one fsync."""
 
 WRITE_MS = 5_000
-"""Time added to a compaction's deadline, for storing a result that arrives just before the
-timeout."""
+"""Time allowed for storing a summary, on top of the model's timeout. After both have passed, the
+attempt counts as dead and another may begin."""
 
 FAILURE_MS = 15 * 60_000
-"""How long a policy shows an error after the failed context has left the queue. Other waiting
-contexts retry sooner, and so renew the error."""
+"""How long a policy's status reports a failed summary, counted from the failure. The error stays
+longer while the affected context still waits for a retry."""
 
 MESSAGES_PER_READ = 8
 
 ReadMessages = Callable[[Replica, Context, list[Range]], Awaitable[list[StoredMessage]]]
-"""Reads messages of the history. Raises an `ApiError`."""
+"""A function that reads a context's stored messages in the given seq ranges. It raises an
+`ApiError` on failure."""
 
 
 class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -254,11 +265,13 @@ class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
 
     key: Key
     name: str
-    """An id that is unique in the cluster, used as the idempotency key and the `webhook-id`."""
+    """The cluster-wide unique id of this attempt. It is sent as the `webhook-id` header, and is the
+    idempotency key for storing the result."""
     number: int
     compactor: Compactor
     failures: int
-    """Number of the context's failed compactions since its last success."""
+    """How many attempts to summarize this context have failed in a row. It determines the delay
+    before a retry."""
     context_id: str
     policy: str
     covers: tuple[int, int]
@@ -267,7 +280,7 @@ class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
     used_tokens: int
     """The token count of the messages to replace."""
     max_tokens: int
-    """The maximum size of the replacement."""
+    """The token limit for the summary, or for the messages that a webhook returns."""
     tokenizer: str
     model: str
     messages: bytes
@@ -285,15 +298,16 @@ class Failure:
 
 
 class Scheduler:
-    """Records the start and the failure of compactions in the logs of the shards that this node
-    leads."""
+    """Chooses the messages to summarize in the shards that this node leads, and records each
+    attempt's start and failure in the shard's Raft log."""
 
     def __init__(
         self, store: ReplicaStore, rules: Rules, now_ms: Callable[[], int], read: ReadMessages
     ) -> None:
         self.due = DueContexts(store.shards)
         self._errors: dict[str, Failure] = {}
-        """The error of each policy whose last compaction on this node failed."""
+        """The error of each policy whose last call to its model or webhook from this node failed,
+        by policy name."""
         self._store = store
         self._shards = store.shards
         self._rules = rules
@@ -301,8 +315,8 @@ class Scheduler:
         self._now_ms = now_ms
 
     def errors(self) -> dict[str, str]:
-        """Return each policy's recent compaction error on this node. Errors from before a change of
-        the policy are left out."""
+        """Return the recent errors of summarizing models and webhooks on this node, by policy name.
+        An error is left out if the policy's model or webhook settings have changed since."""
         found = {}
         for name, error in self._errors.items():
             is_waiting = self.due.get(error.key) is not None
@@ -312,7 +326,8 @@ class Scheduler:
         return found
 
     def is_current(self, name: str, compactor: Compactor) -> bool:
-        """Whether the policy of this name still exists, and has this compactor."""
+        """Return whether the policy `name` still exists, and still has these model or webhook
+        settings."""
         return any(
             policy.strategy.compactor == compactor
             for replica in self._shards.all()
@@ -320,18 +335,18 @@ class Scheduler:
         )
 
     async def turn(self) -> None:
-        """Wait briefly for the next batch of appends, so that a compaction's log entry can share
-        its fsync."""
+        """Wait briefly for the next batch of clients' appends, so that a summary's write to the
+        Raft log can share their fsync."""
         await self._store.next_batch(TURN_S)
 
     async def begin(
         self, key: Key, pause_ms: Callable[[Compactor, bool], int]
     ) -> CompactorRun | None:
-        """Choose and reserve the next range of a context to compact. None if there is nothing to do
-        now.
+        """Choose a context's next messages to summarize, and record the attempt in the Raft log.
+        Returns the job to run, or None if there is nothing to do now.
 
-        `pause_ms` is called with the compactor and whether the context already shows an error. It
-        returns how long the context must wait, or 0.
+        The callback `pause_ms` can postpone the attempt by returning a delay other than 0. It gets
+        the settings of the model or webhook, and whether the context's last attempt left an error.
         """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
@@ -379,8 +394,9 @@ class Scheduler:
         return run if await self._confirm(replica, run) else None
 
     async def _confirm(self, replica: Replica, run: CompactorRun) -> bool:
-        """Return whether a reserved compaction is still valid, and cancel it if not. The context
-        may have changed during the reservation, and erased messages must not be sent out."""
+        """Check, just before messages are sent to a model or a webhook, that neither they nor the
+        policy have changed since they were chosen. Otherwise cancel the attempt and return False,
+        so that erased messages are never sent out."""
         current = replica.context(run.context_id)
         if current is None or current.meta.incarnation != run.incarnation:
             return False
@@ -394,9 +410,9 @@ class Scheduler:
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
     ) -> tuple[int, list[Item]]:
-        """Read the oldest messages that were evicted without a summary, until they reach the
-        compaction trigger. Returns the first seq of their range and their items, or no items if the
-        read fails."""
+        """Read the oldest messages that the window dropped before they could be summarized, about
+        as many as fill one window. Returns the first seq of their range, and the messages. The list
+        is empty if there are none or the read fails."""
         if not (evicted := context.meta.window.unsummarized):
             return 0, []
         unseen = without(evicted, context.meta.visible().ranges)
@@ -427,8 +443,9 @@ class Scheduler:
         now_ms: int,
         pause_ms: Callable[[Compactor, bool], int],
     ) -> tuple[Context, Plan, Compactor] | None:
-        """Return the context with its plan and compactor if a compaction may begin now. Otherwise
-        reschedule or drop the context, and return None."""
+        """Check whether a queued context's summary may begin now. If so, return the context, its
+        effective window settings, and its model or webhook. Otherwise postpone the context or
+        remove it from the queue, and return None."""
         context = replica.context(key[1])
         if context is None or context.meta.status != ACTIVE:
             self.due.drop(key)
@@ -456,8 +473,9 @@ class Scheduler:
     async def fail(
         self, run: CompactorRun, error: str, retry_in_ms: int, *, blames_policy: bool = False
     ) -> None:
-        """Record that a compaction failed. The context shows `error`, which must not quote
-        messages. With `blames_policy`, the policy shows it too."""
+        """Record that an attempt to summarize failed, and when to retry. Clients see `error` as a
+        warning on the context's window, so it must not quote messages. With `blames_policy`, it
+        also appears in the policy's status."""
         error = error[:ERROR_CHARS_MAX]
         if blames_policy:
             self._errors[run.policy] = Failure(self._now_ms(), error, run.key, run.compactor)
@@ -490,8 +508,8 @@ class Scheduler:
                 accepted(await replica.propose(NoteUsage(self._now_ms(), charge)))
 
     def finish(self, run: CompactorRun) -> None:
-        """Clear the policy's error after a successful compaction, and check whether the context
-        needs another."""
+        """Record that a summary succeeded: clear the policy's last error, and queue the context
+        again in case its window is still too full."""
         self._errors.pop(run.policy, None)
         if self.due.get(run.key) is not None:
             self.due.add(run.key)
@@ -505,7 +523,8 @@ async def _read_run(
     choice: Choice,
     compactor: Compactor,
 ) -> CompactorRun:
-    """Build the compaction job for the chosen range, with its messages taken from `items`."""
+    """Build the job for a summarizing model or a webhook. It gets those of the messages in `items`
+    that lie in the seq range `choice`."""
     read = partial(_read_range, items, choice, meta.last_seq)
     messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
     return CompactorRun(

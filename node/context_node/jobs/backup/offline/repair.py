@@ -1,12 +1,11 @@
-"""Copies a shard's damaged or incomplete database to a new one without gaps in any history.
+"""Salvages a shard's damaged or incomplete database into a new one, for a backup of stopped nodes.
 
-Missing messages come from the archive if it has them. A context that still lacks a row is recreated
-without its past windows and idempotency keys. Each lost message gets a placeholder, so that all
-seqs stay the same. A lost file would fail every read, so its context is recreated too, with a note
-in place of the file.
+Missing messages come from the Postgres archive if it has them. Otherwise each gets a placeholder,
+so that all seqs stay the same. A lost attachment is replaced by a note, because it would fail every
+read. A context with any such loss also loses its past windows and idempotency keys.
 
-This module also applies log entries outside a node (`Replay`), and reads the files of a recovered
-database.
+This module also applies Raft log entries without a running node (`Replay`), and reads attached
+files from a recovered database.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
@@ -97,7 +96,8 @@ _LOADED_TABLES = ("rewrites", "message_ids", "keys", "patched_metadata")
 
 FLUSH_BYTES = 8 << 20
 CONTEXTS_MAX = 1_000
-"""Maximum number of contexts in memory."""
+"""Maximum number of contexts to keep in memory while a stopped node's Raft log is replayed. Beyond
+it, all are written to the database and unloaded."""
 
 NO_BUCKET = (
     "Files of this cluster are in object storage. Set CONTEXTSTORE_FILES_URL and its credentials"
@@ -115,10 +115,11 @@ class Replay:
         self._index, self._term = store.applied().index, store.applied().term
 
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
-        """Apply the log entries that the database lacks, and store their effects.
+        """Apply Raft log entries to the shard's database, and store their effects.
 
-        `rebuilt` names the contexts whose windows a repair has changed. Raises `BackupRefused` for
-        an entry that needs another release, and `msgspec.DecodeError` for an unknown command.
+        `rebuilt` names the contexts whose windows were rebuilt after data loss. Their commands skip
+        the check that the window is unchanged. Raises `BackupRefused` for an entry that needs
+        another release, and `msgspec.DecodeError` for an unknown command.
         """
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
@@ -174,13 +175,15 @@ class Repair:
     ) -> None:
         self.losses: list[str] = []
         self.rebuilt: list[str] = []
-        """The ids of the contexts whose windows had to be rebuilt."""
+        """The ids of the contexts whose windows the repair has rebuilt, because a message or a file
+        in them was lost."""
         self._old = old
         self._archive = archive
         self._lost_files = lost_files
 
     async def write(self, path: str) -> StateStore:
-        """Create the new database. Raises `StorageError` and `apsw.Error`."""
+        """Create a shard database at `path` with everything that can be salvaged from the damaged
+        one. Raises `StorageError` and `apsw.Error`."""
         with closing(StateStore(path, self._old.shard)) as new:
             new.flush(StateChanges(self._old.applied()))
         with (
@@ -335,8 +338,8 @@ class Repair:
 async def read_file_page(
     connection: apsw.Connection, bucket: Destination | None, query: FileQuery
 ) -> bytes:
-    """Read a page of a file from a recovered database, and encode it as a node would. Raises
-    `BackupError`."""
+    """Answer a backup's request for a piece of an attached file from a stopped node's database, in
+    the same encoding as a running node. Raises `BackupError`."""
     statement = "SELECT record FROM file_holders WHERE ordinal=? AND digest=?"
     size = decode_held(connection.execute(statement, (query.ordinal, query.digest)).get).size_bytes
     stop = min(size, query.start + FILE_PAGE_BYTES)
@@ -359,8 +362,8 @@ async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> 
 
 
 def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
-    """Copy the rows of an unfinished fork or restore, which later log entries may complete. Returns
-    False if any are damaged."""
+    """Salvage the rows of a context that was still being forked or restored when the node stopped,
+    because replaying the Raft log may complete it. Returns False if any row is damaged."""
     span = f"row_id BETWEEN {rowid(ordinal, 0)} AND {rowid(ordinal, SEQ_MASK)}"
     return _copy_rows(source, target, "messages", span) and all(
         _copy_rows(source, target, table, f"ordinal={ordinal}") for table in _LOADED_TABLES
@@ -444,8 +447,9 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:
-    """Remove a command's check that the window is unchanged. In a rebuilt context the check would
-    reject every command, even those that the cluster has acknowledged."""
+    """Return a logged command without its precondition that the context's window is unchanged.
+    After a repair has rebuilt the window, that precondition would reject writes that the cluster
+    had acknowledged."""
     if command.basis is None:
         return command
     return replace(command, basis=replace(command.basis, epoch=None, version=None))

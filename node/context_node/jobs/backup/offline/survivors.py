@@ -32,11 +32,13 @@ from context_node.storage.sqlite import MARK_SUFFIX, connect
 from context_windows.window.items import timestamp
 
 _ATTEMPTS = (("", "-wal", MARK_SUFFIX), ("", "-wal"), ("",))
-"""The sets of file suffixes to try when opening a database, most complete first. Without its marker
-file, a WAL is read up to the first damage."""
+"""The files, by suffix, with which to try opening a possibly damaged SQLite database. The first
+attempt uses all. The second omits our file that detects lost commits, so the WAL is read up to its
+first damage. The third omits the WAL too."""
 
 LOSSES_MAX = 1_000
-"""Maximum number of warnings about losses in individual contexts."""
+"""Maximum number of warnings about damaged contexts that a recovery from stopped nodes lists. The
+rest are only counted."""
 
 
 @dataclass(slots=True)
@@ -52,8 +54,8 @@ class Directory:
     has_whole_log: bool = False
 
     def state_files(self) -> Iterator[tuple[int, Path]]:
-        """Yield (shard, path) for each shard database. If the log is intact, obsolete databases are
-        skipped."""
+        """Yield (shard, path) for each shard database in the directory. If the node's Raft log is
+        intact, it tells which of a shard's databases is current, and the others are skipped."""
         for path in sorted(self.path.glob("state/*")):
             if name := STATE_NAME.fullmatch(path.name):
                 replica = self.replicas.get(shard := int(name[1]))
@@ -63,7 +65,7 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class StateCopy:
-    """An open copy of a state database."""
+    """An open, temporary copy of a shard's database from a stopped node."""
 
     store: StateStore
     is_whole: bool
@@ -92,8 +94,8 @@ def open_directory(path: Path, scratch: Path) -> Iterator[Directory]:
 
 
 def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
-    """Copy a state database and open it; None if it is too damaged. Raises `StorageError` for
-    another format or a full disk, and `OSError`."""
+    """Copy a shard's database to the path `copy`, and open it there. Returns None if it is too
+    damaged. Raises `StorageError` for an unsupported format or a full disk, and `OSError`."""
     for suffixes in _ATTEMPTS:
         if _copy(original, copy, suffixes):
             with suppress(StorageCorrupt):
@@ -121,7 +123,8 @@ class Survivors:
     `groups`."""
 
     def __init__(self, directories: Sequence[Directory], scratch: Path) -> None:
-        """Raises `BackupRefused` for directories of several clusters."""
+        """Find the shard databases in the data directories of stopped nodes. Raises `BackupRefused`
+        if the directories belong to different clusters."""
         clusters = {one.cluster_id: one.path for one in directories if one.cluster_id}
         if len(clusters) > 1:
             paths = " and ".join(map(str, clusters.values()))
@@ -152,6 +155,8 @@ class Survivors:
         the errors of `archive` and `bucket`.
         """
         path = await self.recover_state(shard, archive)
+        # Files are checked after the log is replayed, because logged messages may have lost files
+        # too.
         return Path(await self._without_lost_files(str(path), shard, bucket))
 
     async def recover_state(self, shard: int, archive: ReadArchive | None = None) -> Path:
@@ -186,7 +191,8 @@ class Survivors:
 
     @property
     def may_lack_erasures(self) -> bool:
-        """Whether any recovered shard was missing, damaged or possibly out of date."""
+        """Whether the recovered data may not know of recent erasures, because a shard was missing,
+        damaged or possibly out of date."""
         return bool(self._absent or self._uncertain or self._damaged)
 
     def warnings(self) -> list[str]:
@@ -251,8 +257,8 @@ class Survivors:
         return store
 
     async def _without_lost_files(self, path: str, shard: int, bucket: Destination | None) -> str:
-        """Return the path of a database that refers to no lost files, repairing it if needed. This
-        runs after the log is replayed, because logged messages may refer to such files too."""
+        """Check the attached files of a recovered shard database. Returns `path` if all are intact,
+        or else the path of a repaired database with notes in place of the lost files."""
         with closing(connect(path, REAL_DISK)) as connection:
             lost = await find_lost(connection, bucket)
         if not lost:
@@ -266,8 +272,9 @@ class Survivors:
         return new.path
 
     def _has_all_writes(self, shard: int, chosen: _Choice) -> bool:
-        """Return whether the recovery is sure to include every acknowledged write. It is if every
-        majority of the shard's voters includes a replica whose whole log was read."""
+        """Return whether a recovered shard is sure to have every acknowledged write. Each such
+        write reached a majority of the replicas, so this holds if the replicas whose logs could not
+        be read are no majority."""
         members = ConfState.decode(chosen.state.store.applied().conf_state)
         if any(kind != EntryKind.NORMAL for _, _, kind, _, _ in chosen.entries):
             return False  # the voters have changed
@@ -287,8 +294,9 @@ class Survivors:
 
 @contextmanager
 def open_survivors(paths: Sequence[Path], scratch: Path) -> Iterator[Survivors]:
-    """Read the logs of these directories. `scratch` is an empty folder. Raises `BackupRefused` and
-    `OSError`."""
+    """Lock the data directories of stopped nodes, read their Raft logs, and yield an object that
+    recovers shards from them. `scratch` is an empty folder for working copies. Raises
+    `BackupRefused` and `OSError`."""
     with ExitStack() as stack:
         distinct = dict.fromkeys(path.resolve() for path in paths)
         directories = [stack.enter_context(open_directory(path, scratch)) for path in distinct]
