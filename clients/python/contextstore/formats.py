@@ -43,7 +43,8 @@ class GeminiRequest(TypedDict):
 
     contents: list[Any]
     config: Any
-    """A dictionary with the instructions and the tools. Add your own options to it."""
+    """The `config` argument for Gemini's SDK, a dictionary with the system prompt and the tools.
+    You can add your own options to it, such as `temperature`."""
 
 
 class BedrockRequest(TypedDict):

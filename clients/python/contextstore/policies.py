@@ -1,11 +1,11 @@
-"""The types of a policy: a strategy with its config. `docs/using/policies.md` explains each.
+"""Type hints for policies, which decide what a full window leaves out. A policy is a strategy with
+its config; `docs/using/policies.md` explains each strategy.
 
     policy: Policy = {"strategy": "last_n", "config": {"limit": 60}}
     store.context("chat-42", policy=policy)
 
-A string is one of `SIMPLE_STRATEGIES`, or else the name of a stored policy.
-
-The server checks the values. A wrong one raises `InvalidRequest`.
+You can also pass just the name of a built-in strategy or of a stored policy. The server validates
+the values, and a wrong one raises `InvalidRequest`.
 """
 
 import sys
@@ -17,51 +17,60 @@ else:
     from typing_extensions import NotRequired, Required, TypedDict
 
 SIMPLE_STRATEGIES = ("auto", "agent", "last_n", "semantic", "manual")
-"""The strategies that need no config, so that their name alone is a policy."""
+"""The built-in strategies that need no config, so that an app can select them by name, as in
+`policy="last_n"`."""
 
 
 class SkipPartsOption(TypedDict, total=False):
-    """The settings of `skip_parts`."""
+    """Options for saving tokens by removing some kinds of content, such as reasoning, from a
+    window's old messages."""
 
     kinds: Required[list[str]]
-    """Prefixes of the types of the parts, such as `reasoning`."""
+    """The types of content to remove from old messages, such as `reasoning`. Each entry matches all
+    part types that begin with it."""
     keep_last: int
-    """Number of newest messages that stay whole; by default 0."""
+    """The number of newest messages from which no content is removed; by default 0."""
 
 
 class ClearMediaOption(TypedDict, total=False):
-    """The settings of `clear_media`."""
+    """Options for saving tokens by replacing a window's old images, files, audio and video with a
+    note."""
 
     keep_last: int
-    """Number of newest parts with media that stay; by default 3."""
+    """The number of newest images and other files that stay in the window when older ones are
+    removed; by default 3."""
 
 
 class ClearToolResultsOption(TypedDict, total=False):
-    """The settings of `clear_tool_results`."""
+    """Options for saving tokens by replacing a window's old tool results with a placeholder."""
 
     keep_last: int
-    """Number of newest results that stay; by default 3."""
+    """The number of newest tool results that stay in the window when older ones are cleared; by
+    default 3."""
     exclude_tools: list[str]
-    """Names of tools whose results stay."""
+    """The names of the tools whose results are never replaced by a placeholder."""
     clear_at_least: int
     """Clear results only if that frees at least this many tokens; by default 0."""
 
 
 class StrategyConfig(TypedDict, total=False):
-    """The settings of all strategies."""
+    """The options that all strategies for shrinking a window have in common."""
 
     keep_first: int
     """The number of messages at the start of the chat that always stay, not counting system
     messages; 0 (the default) to 100."""
     keep_question: bool
-    """Whether the `keep_first` messages are shortened before a long last user message is."""
+    """What to shorten if the chat's protected first messages (`keep_first`) and a long new question
+    do not both fit. If true, the first messages are shortened before the question is."""
     identifiers: bool
     """Whether the window keeps a list of the ids, paths and similar values from removed
     messages."""
     compress: Literal["json", "toon"] | None
-    """Tool results in the window become minified JSON, or the smaller of that and TOON."""
+    """How to rewrite JSON tool results in the window to save tokens. `json` minifies them. `toon`
+    uses TOON, a compact tabular notation, where that is smaller still."""
     skip_parts: SkipPartsOption | None
-    """Removes parts of old messages before whole turns are removed."""
+    """When the window is full, remove some kinds of content, such as reasoning, from old messages
+    before dropping whole messages."""
     clear_media: bool | ClearMediaOption
     """Replaces old images, files, audio and video with a note before whole turns are removed."""
     clear_tool_results: bool | ClearToolResultsOption
@@ -69,101 +78,118 @@ class StrategyConfig(TypedDict, total=False):
 
 
 class AutoConfig(StrategyConfig, total=False):
-    """The default: keeps the user's words, the present task and the plan, and removes old steps
-    whole. `identifiers` is true by default."""
+    """Options of the default strategy, `auto`. When the window is full, it drops old tool calls
+    with their results, and keeps the user's messages, the current task and the agent's plan. By
+    default it also lists the ids and paths from dropped messages (`identifiers`)."""
 
     cache_lifetime_s: int
-    """The lifetime of the provider's prompt cache. After a longer pause between two messages, the
-    window is compacted early. This is off by default; 300 suits a coding agent."""
+    """The seconds after which the provider's prompt cache expires. After a longer pause in the
+    chat, the window is shrunk early, because there is no cache left to lose. This is off by
+    default; 300 suits a coding agent."""
     exclude_tools: list[str]
-    """Names of tools whose results stay, such as one that loads a skill."""
+    """The names of tools whose results stay in the window when other old results are dropped, such
+    as a tool that loads instructions."""
 
 
 class LastNConfig(StrategyConfig, total=False):
-    """Removes the oldest turns."""
+    """Options of the strategy `last_n`, which drops the oldest questions and answers when the
+    window is full."""
 
     limit: int | None
-    """Maximum number of messages, 1 to 1,000,000, not counting the pinned prefix and the last
-    question."""
+    """Maximum number of messages in the window, 1 to 1,000,000. The last question and the messages
+    that always stay at the start, such as system messages, do not count."""
 
 
 class SemanticConfig(LastNConfig, total=False):
-    """Removes the oldest turns, and keeps their best sentences as notes."""
+    """Options of the strategy `semantic`, which drops the oldest messages from a full window, but
+    keeps their most informative sentences as notes."""
 
 
 class SkipPartsConfig(StrategyConfig, total=False):
-    """Leaves parts out of old messages. Give either `kinds` or its alias."""
+    """Options of the strategy `skip_parts`, which removes some kinds of content, such as reasoning,
+    from old messages. Give either `kinds` or its alias `skip_kinds`."""
 
     kinds: list[str] | None
-    """Prefixes of the types of the parts, such as `reasoning`."""
+    """The types of content to remove from old messages, such as `reasoning`. Each entry matches all
+    part types that begin with it."""
     skip_kinds: list[str] | None
-    """An alias of `kinds`."""
+    """Another name for `kinds`, the types of content to remove from old messages."""
     keep_last: int
-    """Number of newest messages that stay whole; by default 0."""
+    """The number of newest messages from which no content is removed; by default 0."""
     limit: int | None
-    """Maximum number of messages, 1 to 1,000,000, not counting the pinned prefix and the last
-    question."""
+    """Maximum number of messages in the window, 1 to 1,000,000. The last question and the messages
+    that always stay at the start, such as system messages, do not count."""
 
 
 class ManualConfig(StrategyConfig, total=False):
-    """The app compacts when a window has `needs_compaction`."""
+    """Options of the strategy `manual`, with which your app shrinks the window itself: it calls
+    `compact` when `window.needs_compaction` is true."""
 
 
 class CompactorConfig(StrategyConfig, total=False):
-    """The limits of `summarize` and `webhook`."""
+    """The limits shared by the strategies `summarize` and `webhook`, which call an external service
+    to shrink the window."""
 
     max_tokens: int
     """Maximum size in tokens of the summary or the webhook's result, 16 to 100,000; by default
     1,000."""
     timeout_s: float
-    """The timeout of one compaction in seconds, 0.1 to 3,600; by default 60."""
+    """The seconds to wait for the summary model or the webhook, 0.1 to 3,600; by default 60."""
     runs_per_hour: int
-    """Maximum number of compactions per hour for one context, 1 to 10,000; by default 30."""
+    """Maximum number of summaries or webhook runs per hour for one context, 1 to 10,000; by default
+    30."""
 
 
 class SummarizeConfig(CompactorConfig, total=False):
-    """Lets a model summarise the oldest turns."""
+    """Options of the strategy `summarize`, which has a model replace the window's oldest messages
+    with a summary."""
 
     endpoint: Required[str]
     """The base URL of the model's API, such as `https://api.openai.com/v1`."""
     model: Required[str]
     """The model that writes the summaries."""
     api: Literal["openai", "anthropic"]
-    """The protocol of the endpoint; by default `openai`."""
+    """Which provider's API the summary model's endpoint speaks; by default `openai`."""
     key: str | None
     """The name of the file with the model's API key, in the nodes' `compactor_keys_dir`. Never give
     the key itself."""
     prompt: str | None
-    """Instructions that replace the built-in ones."""
+    """Your own instructions for the model that writes the summaries, instead of the built-in
+    prompt."""
     parameters: dict[str, Any]
     """Additional fields for the request to the model, such as `temperature`."""
 
 
 class WebhookConfig(CompactorConfig, total=False):
-    """Asks your HTTP endpoint for the messages that replace the oldest turns."""
+    """Options of the strategy `webhook`, which sends the window's oldest messages to your HTTP
+    endpoint, and replaces them with the messages that it returns."""
 
     url: Required[str]
     """The URL of the endpoint."""
     key: str | None
-    """The name of a file in the nodes' `compactor_keys_dir`, which signs the requests."""
+    """The name of the file with the secret that nodes use to sign their requests to your webhook.
+    The file is in the nodes' `compactor_keys_dir`."""
 
 
 class Recall(TypedDict, total=False):
-    """Brings back messages that have left the window, as a block before a user's message."""
+    """Options for recall: when the user asks a question, the store searches the messages that no
+    longer fit the window, and quotes the relevant ones just before the question."""
 
     when: Literal["asked", "auto", "always"]
-    """When to recall earlier messages; by default `auto`. With `asked`, only an append with
-    `recall=True` does."""
+    """When to quote relevant old messages in the window: `always`, only for appends with
+    `recall=True` (`asked`), or when they match the question better than the window's own messages
+    do (`auto`, the default)."""
     tokens: int
-    """Maximum size of one block of recalled messages, 64 to 32,000 tokens. The default depends on
-    the budget."""
+    """Maximum tokens of old messages to quote for one question, 64 to 32,000. The default depends
+    on the window's budget."""
     ratio: float
-    """With `auto`, messages are recalled if the best match outside the window outscores the best
-    match inside it by more than this factor. The default is 1.5, or 1 for budgets of 8,000 tokens
-    and more."""
+    """With `when="auto"`, old messages are quoted only if the best one's search score for the
+    question exceeds the best score inside the window by this factor. The default is 1.5, or 1 for
+    budgets of 8,000 tokens and more."""
     scope: str
-    """The metadata field that identifies a user, such as `user`. Windows then start with that
-    user's profile, and recall also searches the user's other contexts."""
+    """The metadata field that identifies a chat's user, such as `user`. Setting it turns on memory
+    across chats: windows start with the facts remembered about that user, and can quote the user's
+    other chats."""
 
 
 class _WithRecall(TypedDict, total=False):
@@ -206,7 +232,8 @@ class WebhookPolicy(_WithRecall):
 
 
 class PolicyRef(TypedDict):
-    """A stored policy, even if it has the name of a strategy."""
+    """Selects a policy stored on the server by its name. Unlike a plain string, it is never
+    mistaken for a built-in strategy of the same name."""
 
     ref: str
 
@@ -221,7 +248,8 @@ Policy: TypeAlias = (
     | WebhookPolicy
     | PolicyRef
 )
-"""How a window is compacted."""
+"""The rules for what a full window drops or summarizes: a strategy with its config, or a reference
+to a stored policy."""
 
 
 def policy_named(name: str) -> dict[str, str]:

@@ -3,14 +3,15 @@
     RECONNECT = Backoff(first_s=0.5, max_s=60.0)
     await asyncio.sleep(RECONNECT.pause_s(retry, random.random()))
 
-Pure: the caller counts its failures, draws the random number and sleeps. So the simulation stays
-deterministic, and a pause can be stored in the log.
+This module only computes delays. The caller counts its failures, draws the random number and
+sleeps, so deterministic code, such as a simulated cluster in tests, can use it too.
 """
 
 from dataclasses import dataclass
 
 _DOUBLINGS_MAX = 64
-"""Caps the exponent, because in a long outage a float would overflow after 1,023 doublings."""
+"""Maximum number of times that a retry delay is doubled. Without this cap, a long outage would
+overflow the float after 1,023 retries."""
 
 
 @dataclass(frozen=True, slots=True)

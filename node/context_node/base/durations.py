@@ -1,4 +1,5 @@
-"""The grammar of durations in resources, settings and the API: `30s`, `5min`, `1h30m`, `4w`."""
+"""Parses and validates durations such as `30s`, `5min`, `1h30m` and `4w`, which appear in
+Kubernetes resources, settings and API requests."""
 
 import re
 from typing import Final
@@ -20,8 +21,8 @@ RETENTION_PATTERN: Final = f"^(forever|(0+{AGE_UNIT})*0*[1-9][0-9]*{AGE_UNIT}([0
 """Matches a valid retention period: `forever`, or a duration above zero."""
 
 STORED_RETENTION_PATTERN: Final = f"^(forever|([1-9][0-9]{{0,8}}{AGE_UNIT}){{1,5}})$"
-"""Matches the retention periods that may be stored. Nodes of version 0.2 understand no other
-spellings."""
+"""Matches a retention period in the normalized form in which it is stored, such as `1h30min` but
+not `1h0min`. Nodes of version 0.2 can read only this form."""
 
 _UNITS_S: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -33,8 +34,8 @@ def parse_duration_s(text: str) -> int:
 
 
 def stored_retention(text: str) -> str:
-    """Normalize a retention period for storage, so that `1h0min` becomes `1h`. Invalid text is
-    returned unchanged, so that `6m` never becomes valid on its way to a node."""
+    """Normalize a retention period for storage, so that `1h0min` becomes `1h`. Invalid text, such
+    as the ambiguous `6m`, is returned unchanged for the node to reject."""
     if re.fullmatch(STORED_RETENTION_PATTERN, text) or not re.fullmatch(RETENTION_PATTERN, text):
         return text
     left_s, spelled = parse_duration_s(text), ""

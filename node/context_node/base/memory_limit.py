@@ -30,8 +30,8 @@ def memory_limit(root: Path = Path("/"), *, machine_share: float = 0.0) -> int:
 
 
 def _limit_files(root: Path) -> Iterator[Path]:
-    """Yield the cgroup files that may hold a memory limit; see cgroups(7). A container sees its own
-    cgroup at the top of the mount, even if /proc names the path on the host."""
+    """Yield the paths of the files that may hold a memory limit for this process's cgroup or one of
+    its parents; see cgroups(7)."""
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
@@ -39,6 +39,8 @@ def _limit_files(root: Path) -> Iterator[Path]:
     for line in lines:
         _, controllers, name = line.split(":", 2)
         group = PurePosixPath(name.lstrip("/"))
+        # This includes the top of the mount, where a container sees its own cgroup even if /proc
+        # names the path on the host.
         for level in (group, *group.parents):
             # Only the line for cgroup v2 lists no controllers.
             if not controllers:

@@ -1,5 +1,4 @@
-"""Assembles the HTTP API of one node from its service, its settings and the routes that the
-handlers declare."""
+"""Builds the aiohttp application for a node's HTTP API, with all its routes and middlewares."""
 
 import os
 import re
@@ -68,15 +67,19 @@ def build_app(
     ticket_keys: Callable[[], tuple[bytes, ...]] | None = None,
     now: Callable[[], float] = time.time,
 ) -> web.Application:
-    """Build the HTTP API of one node, ready for `serve`.
+    """Build the aiohttp application for a node's HTTP API, ready for `serve`.
 
-    Pass either a `keyring` or `open_mode`: a forgotten argument must not open a node to everyone.
-    `ticket_keys` sign stream tickets. Nodes that share one of these keys accept each other's
-    tickets; without `ticket_keys`, a ticket is valid only on this node. `host` is the address to
-    listen on. In open mode, `host` and `allowed_hosts` limit the accepted `Host` headers (`Hosts`).
-    `admission` is the node's, which calls of other nodes pass too. `registry` gets the API's
-    metrics, and is what `/metrics` returns. With a `tracer`, requests have spans. `admin` is None
-    on a standalone node. `now` returns seconds since the epoch.
+    - `keyring` verifies API keys, and `open_mode` serves without keys. Exactly one is required, so
+      that a forgotten argument cannot open the node to everyone.
+    - `host` (the listening address) and `allowed_hosts` are the `Host` headers that open mode
+      accepts.
+    - `ticket_keys` returns the keys that sign the tokens with which browsers open streams. Without
+      it, such a token is valid only on this node.
+    - `admission` queues requests under load. Pass the object that also queues other nodes' calls.
+    - `registry` receives the API's metrics, and is served at `/metrics`.
+    - `tracer` records a span for each request.
+    - `admin` carries out changes to the cluster, and is None on a standalone node.
+    - `now` returns seconds since the epoch.
 
     Raises `ValueError` for neither or both of `keyring` and `open_mode`, and if `cors_origins`
     contains `*` in open mode.

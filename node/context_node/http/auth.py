@@ -1,15 +1,15 @@
 """Authentication and authorization of requests.
 
-A key arrives in the `Authorization` header or a WebSocket subprotocol; a stream ticket replaces it.
+Clients send an API key in the `Authorization` header or as a WebSocket subprotocol. To open a
+stream, they may send a short-lived signed token instead (see `tickets`).
 
 Invariants:
-- Without a known key, only the routes that need no key respond.
-- A key is never logged or returned, except as the subprotocol that browsers require in the
-  response.
-- In open mode, a web page of another origin can neither write nor open a stream, and requests to a
-  host name that is not allowed are rejected.
-- What a key with a prefix may name, contexts and policies, follows from the name and the key alone
-  (S6). So a response never tells whether a context or a policy of another tenant exists.
+- Without a valid key, only public routes such as health checks respond.
+- A key is never logged. It is sent back only if a WebSocket handshake must echo the subprotocol.
+- A node that runs without keys (open mode) rejects unknown host names, and writes and streams from
+  web pages of other origins.
+- A tenant's access to a context or policy is decided by the name alone, without a lookup. So no
+  response reveals whether another tenant's data exists (S6 in docs/promises.md).
 """
 
 from collections.abc import Iterable, Mapping
@@ -30,7 +30,8 @@ PROTOCOL_BEARER = "contextstore.bearer."
 SHARED_POLICIES = "shared-"
 
 ANYONE = Identity("open", "open mode", frozenset(Scope))
-"""The identity of every request in open mode, and on routes that need no key."""
+"""The stand-in identity, with all permissions, for requests that need no API key because the route
+is public or authentication is off."""
 
 
 class Hosts:
@@ -51,7 +52,8 @@ class Hosts:
         self._domains = tuple(one for one in given if one.startswith("."))
         self._takes_any_address = not is_loopback(configured)
         self._known: set[str] = set()
-        """Header values that were already accepted, at most `KNOWN_HOSTS_MAX`."""
+        """A cache of the `Host` header values that were already accepted, with at most
+        `KNOWN_HOSTS_MAX` entries."""
 
     def allows(self, header: str) -> bool:
         """Whether to accept a request with this `Host` header."""
@@ -76,20 +78,22 @@ class Hosts:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The access rules of one node.
+    """Decides whether to accept a request, based on its API key, host name and origin.
 
-    Without `keyring`, every request to one of `hosts` is accepted as `ANYONE`. `cors_origins` may
-    contain `*` for any origin."""
+    If `keyring` is None, authentication is off, and requests addressed to one of `hosts` have all
+    permissions. `cors_origins` may contain `*` for any origin.
+    """
 
     keyring: KeyRing | None
     cors_origins: frozenset[str]
     hosts: Hosts
 
     def identify(self, request: web.Request, route: Route, ticket_key: str | None) -> Identity:
-        """Identify the sender of a request, and check that it has the scope that `route` needs.
+        """Identify the API key behind a request, and check that it has the permission that `route`
+        needs. Raises `Unauthenticated` or `Forbidden`.
 
-        If the request has a valid stream ticket, `ticket_key` is the id of the key that created it.
-        Raises `Unauthenticated` or `Forbidden`.
+        A browser may open a stream with a signed ticket instead of a key. The caller then verifies
+        the ticket, and passes the id of the key that created it as `ticket_key`.
         """
         if self.keyring is None:
             if "Origin" in request.headers:
@@ -110,8 +114,9 @@ class Access:
         return identity
 
     def still_allows(self, identity: Identity, scope: Scope = Scope.READ) -> bool:
-        """Return whether the API key of a running request is still active, still has `scope`, and
-        still covers its earlier prefix. This is cheap, because no secret is hashed."""
+        """Return whether a long-running request may continue: its API key is not revoked, still has
+        the permission `scope`, and has not been restricted to fewer contexts. This is cheap enough
+        to call for every chunk."""
         if self.keyring is None:
             return True
         now = self.keyring.current(identity.key_id)
@@ -124,8 +129,8 @@ class Access:
             raise Unauthenticated("The API key was revoked or changed during the request.")
 
     def check_host(self, request: web.Request) -> None:
-        """In open mode, reject requests to a host name that is not allowed, on every route.
-        Raises `Forbidden`."""
+        """Raise `Forbidden` if the node runs without API keys and the request's `Host` header is
+        not an allowed name. This protects against DNS rebinding."""
         if self.keyring is not None:
             return
         host = request.headers.get("Host")  # browsers always send one
@@ -146,11 +151,13 @@ class Access:
         )
 
     def _check_origin(self, request: web.Request, is_stream: bool) -> None:
-        """In open mode, reject writes and streams from web pages of other origins.
+        """Raise `Forbidden` if a web page of a foreign origin tries to write or to open a stream.
 
-        Any page that a user visits can send requests to the node from the user's browser. It cannot
-        read the responses, so GET and HEAD are harmless, except for WebSockets, which browsers open
-        to any host. Raises `Forbidden`."""
+        A node without API keys needs this check, because any page that a user visits can send it
+        requests from the user's browser.
+        """
+        # The browser keeps the page from reading the response, so plain reads are harmless.
+        # WebSockets have no such protection.
         if request.method in ("GET", "HEAD") and not is_stream:
             return
         origin = request.headers["Origin"]
@@ -183,7 +190,8 @@ def confine(identity: Identity, route: Route, path_parameters: Mapping[str, str]
 
 
 def check_context(identity: Identity, context_id: str) -> None:
-    """Raise `Forbidden` unless the context id begins with the API key's prefix."""
+    """Raise `Forbidden` if the API key may not access this context. A tenant's key can access only
+    ids that begin with the tenant's prefix, such as `acme:`."""
     if not context_id.startswith(identity.prefix):
         raise Forbidden(
             f"This API key can use only contexts whose ids begin with {identity.prefix!r}.",
@@ -192,8 +200,12 @@ def check_context(identity: Identity, context_id: str) -> None:
 
 
 def listed_prefix(identity: Identity, wanted: str) -> str | None:
-    """Narrow the id prefix that a request asks for to the contexts that its API key may access.
-    Returns None if no id can match both prefixes."""
+    """Return the id prefix by which to filter a list of contexts, so that the results both match
+    `wanted` and are accessible to the API key.
+
+    For a key that is restricted to `acme:`, "" gives `acme:`, `acme:u1` stays as it is, and
+    `other:` gives None because nothing can match.
+    """
     if wanted.startswith(identity.prefix):
         return wanted
     return identity.prefix if identity.prefix.startswith(wanted) else None
@@ -226,8 +238,9 @@ def offered_protocols(request: web.Request) -> list[str]:
 
 
 def chosen_protocols(request: web.Request) -> tuple[str, ...]:
-    """Return the subprotocols that the server may select: `contextstore.v1`, or the bearer protocol
-    if the client offers nothing else, since browsers require one of those that they offered."""
+    """Return the WebSocket subprotocol to accept, normally `contextstore.v1`. If the client offers
+    only `contextstore.bearer.KEY`, that is returned, because browsers fail the handshake unless the
+    server picks one of their offers."""
     offered = offered_protocols(request)
     if PROTOCOL in offered or not offered:
         return (PROTOCOL,)

@@ -1,8 +1,8 @@
 """Connects aiohttp to the handlers: parses their arguments from a request, and encodes their
-results.
+results. A body is never read beyond its size limit.
 
-Each call of an audited route makes an audit event, whatever its outcome, and the response leaves
-after the event is recorded. Invariant: a body is never read beyond its limit.
+For sensitive routes, such as administrative writes, it also records the call in the audit trail
+before the response is sent, whether the call succeeded or failed.
 """
 
 import asyncio
@@ -40,14 +40,17 @@ from context_windows.preparation.fields import SEQ_MAX
 
 REQUEST_ID = web.RequestKey("request_id", str)
 IDENTITY = web.RequestKey("identity", Identity)
-"""The identity of the request's API key. Its scope has already been checked for the route."""
+"""Stores on a request which API key sent it. The key is already known to have the permission that
+the route needs."""
 TICKET = web.RequestKey("ticket", Ticket)
-"""The verified stream ticket, if the request authenticated with a ticket instead of an API key."""
+"""Stores on a request its verified ticket, the signed token with which a browser opens a stream
+without an API key. Other requests lack this entry."""
 RESERVE: web.RequestKey[Reserve] = web.RequestKey("reserve")
-"""A function that reserves storage quota for the body. Only writes by an API key with a storage
-limit have it."""
+"""Stores on a request the function that reserves part of the API key's storage quota, once the size
+of the body is known. It is set only for writes by a key with such a quota."""
 CONTEXT_ID = web.RequestKey("context_id", str)
-"""The id of the request's context, if any. It is used for the `X-Context-Leader` header."""
+"""Stores on a request the id of the context that it concerns, so that the response can name that
+context's leader node in `X-Context-Leader`."""
 
 JOINED_BYTES_MAX = 64 * 1024
 """Small pieces of a response are joined up to this size, because a copy costs less than another
@@ -118,13 +121,16 @@ class Call:
         return web.Response(status=self.status, body=json, headers=self.headers, content_type=JSON)
 
     def respond_in_pieces(self, pieces: Sequence[bytes]) -> web.Response:
-        """Build a response from the encoded pieces of a window. They are joined and compressed only
-        if the client may be outside the local network.
+        """Build a JSON response whose body is the concatenation of `pieces`, such as a large
+        window.
 
-        Joining the pieces costs as much as sending them. gzip costs ten times as much, and on a
-        local network it takes more time than it saves. `Accept-Encoding` is no guide, because most
-        HTTP clients send it by default.
+        A client on the local network gets the body uncompressed, because gzip would take more time
+        than it saves there. For other clients the pieces are joined, so that the middleware can
+        compress them.
         """
+        # Joining the pieces costs as much as sending them, and gzip ten times as much.
+        # `Accept-Encoding` is no guide to the distance, because most HTTP clients send it by
+        # default.
         if _may_be_far(self.request):
             return self.respond(b"".join(pieces))
         size = sum(map(len, pieces))
@@ -255,8 +261,8 @@ def _read_idempotency_key(request: web.Request) -> str | None:
 
 
 def _read_lease(request: web.Request) -> str | None:
-    """Return the lease id from the path or the `Context-Lease` header, or None if there is none.
-    Raises `InvalidRequest`."""
+    """Return the id of the lease, a worker's lock on answering a question, from the URL path or the
+    `Context-Lease` header. Returns None if there is none. Raises `InvalidRequest`."""
     given = request.match_info.get("lease", request.headers.get("Context-Lease"))
     return None if given is None else valid_id(given, KEY_CHARACTERS_MAX, "lease id")
 
@@ -381,8 +387,8 @@ def _coding(given: str) -> str:
 
 
 def send_continue(request: web.Request) -> None:
-    """Respond to `Expect: 100-continue` only when the body is needed, so that a request that is
-    rejected by its headers never sends one."""
+    """Send `100 Continue` to a client that waits for it before uploading its body. Call this only
+    after the headers have passed all checks, so that a rejected request uploads nothing."""
     if request.headers["Expect"].lower() != "100-continue":
         raise ExpectationFailed("Only Expect: 100-continue is supported; omit the header.")
     if request.version >= HttpVersion11 and request.transport is not None:
@@ -430,15 +436,16 @@ async def _writes(pieces: Sequence[bytes]) -> AsyncIterator[bytes]:
 TARGET_CHARACTERS_MAX = 256
 
 REPEAT_S = 86_400.0
-"""Time during which identical administrative calls share one audit event. See
-`Route.is_repeated`."""
+"""The seconds during which repeats of the same administrative call are left out of the audit trail.
+This applies to the routes marked `is_repeated`."""
 
 REPEATS_MAX = 10_000
 
 
 @dataclass(slots=True)
 class CallDetails:
-    """The fields of an `AuditEvent` that a handler may set while it runs."""
+    """The details of a request that will be recorded in the audit trail, such as its outcome. The
+    handler may fill them in while it runs."""
 
     subject: str = ""
     target: str = ""

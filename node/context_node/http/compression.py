@@ -18,18 +18,22 @@ GZIP_LEVEL = 1
 THREAD_ABOVE_BYTES = 64 * 1024
 
 REQUEST_CODINGS = ("gzip", "deflate", "zstd")
-"""Content codings of request bodies (RFC 9110, 8.4.1; RFC 9659 for zstd)."""
+"""The values of `Content-Encoding` that a request may use (RFC 9110, 8.4.1; RFC 9659 for zstd)."""
 ZSTD_WINDOW_BYTES_MAX = 8 * 1024 * 1024
 """Maximum zstd window size over HTTP (RFC 9659, 3)."""
 GZIP_MEMBERS_MAX = 16
-"""Maximum number of concatenated gzip members in one body (RFC 1952, 2.2). Clients normally send
-one. Each member costs a copy of the remaining data."""
+"""Maximum number of gzip streams that may be concatenated in one request body (RFC 1952, 2.2).
+Clients normally send one. Thousands would be slow, because the rest of the body is copied after
+each."""
 
 
 async def compress_response(response: web.Response, body: bytes, accept_encoding: str) -> None:
-    """Compress the response's `body` if the client accepts a supported coding and it shrinks.
+    """Compress `body` with zstd or gzip and put it in the response, if the client accepts the
+    encoding and the result is smaller.
 
-    aiohttp's `enable_compression` has no zstd, no level, and ignores the weights of codings."""
+    This replaces aiohttp's `enable_compression`, which has no zstd and no compression level, and
+    ignores the weights in `Accept-Encoding`.
+    """
     response.headers.add("Vary", "Accept-Encoding")
     coding = choose(accept_encoding) if accept_encoding else ""
     if not coding:
@@ -72,10 +76,11 @@ def _weight(parameter: str) -> float:
 
 
 async def decompress(coding: str, data: bytes, bytes_max: int) -> bytes:
-    """Decompress a request body, up to `bytes_max` + 1 bytes: a longer result exceeds the limit.
+    """Decompress a request body whose `Content-Encoding` is `coding`. Raises `ValueError` for
+    corrupt or truncated data.
 
-    `coding` is one of `REQUEST_CODINGS`. The limit applies to the actual output; the size that the
-    input declares is ignored. Raises `ValueError` for corrupt or truncated data.
+    To stop decompression bombs, the output is cut off at `bytes_max` + 1 bytes. The extra byte
+    tells the caller that the body is too large.
     """
     work = _unzstd if coding == "zstd" else _inflate
     # In a thread: a few thousand bytes can expand to the limit, which takes milliseconds.
@@ -94,8 +99,8 @@ def _unzstd(_: str, data: bytes, output_bytes_max: int) -> bytes:
 
 
 def _inflate(coding: str, data: bytes, output_bytes_max: int) -> bytes:
-    """Decompress gzip or deflate. Deflate means the zlib format (RFC 9110, 8.4.1.2), but some
-    clients send raw deflate data."""
+    """Decompress gzip or deflate data, up to `output_bytes_max` bytes. Deflate is accepted both
+    with the zlib header that RFC 9110, 8.4.1.2 requires and without it, as some clients send it."""
     if coding == "gzip":
         window_bits = 16 + zlib.MAX_WBITS
     else:

@@ -58,7 +58,7 @@ class Slot:
         self._task: asyncio.Task[object] | None = None
 
     def attach(self, task: "asyncio.Task[object]") -> None:
-        """Set the task that sends the stream's frames. `stop` cancels it."""
+        """Register the task that serves this stream, so that `stop` can cancel it."""
         self._task = task
 
     def stop(self, reason: str, code: WSCloseCode = WSCloseCode.GOING_AWAY) -> None:
@@ -71,7 +71,8 @@ class Slot:
 
 
 class OpenStreams:
-    """The open streams of a node, within the limits for the node, each key and each ticket."""
+    """Tracks a node's open streams, and limits their number: in total, per API key, and per ticket
+    (the token that a browser uses instead of a key)."""
 
     def __init__(self, limits: HttpLimits, admission: Admission, metrics: HttpCounts) -> None:
         self.is_closed = False
@@ -81,8 +82,8 @@ class OpenStreams:
         self._ticket_streams_max = limits.ticket_streams_max
         self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max)
         self._counts: Counter[object] = Counter()
-        """The number of open streams for each API key id and each `Ticket.origin`. Entries are
-        removed at zero."""
+        """The number of open streams per API key and per browser ticket, for enforcing their
+        limits. An entry is removed when it reaches zero."""
         self._metrics = metrics
         self._slots: set[Slot] = set()
 
@@ -98,9 +99,12 @@ class OpenStreams:
     def slot(
         self, identity: Identity, ticket: Ticket | None, scope: Scope = Scope.READ
     ) -> Iterator[Slot]:
-        """Reserve a slot for one stream while the context manager is open. Raises `RateLimited` if
-        the key or the ticket has too many, `Overloaded` if all are in use, `Unavailable` after
-        `close`."""
+        """Count one stream as open for the duration of a `with` block, and yield a handle that can
+        stop it.
+
+        Raises `RateLimited` if this API key or ticket has too many open streams, `Overloaded` if
+        the node has too many, and `Unavailable` if the node is stopping.
+        """
         if self.is_closed:
             raise Unavailable(
                 "The node is stopping; reconnect to reach another node.",
@@ -186,8 +190,8 @@ class Environment:
     overview: ClusterAdmin | LocalStatus | None = None
     """Provides the status for `GET /v1/cluster`. None only in tests."""
     recorded_calls: dict[tuple[str, ...], float] = field(default_factory=dict, init=False)
-    """The time (by `clock`) of the last audit event for each repeated call, used to skip
-    duplicates."""
+    """When each recurring administrative call was last written to the audit trail, in monotonic
+    seconds. It keeps identical calls from flooding the trail."""
     is_draining: bool = field(default=False, init=False)
 
     @property
@@ -203,4 +207,5 @@ class Environment:
 ENVIRONMENT = web.AppKey("environment", Environment)
 
 STREAMED_BYTES = web.RequestKey("streamed_bytes", int)
-"""The bytes of memory that a streamed response holds until it is completely sent."""
+"""Stores on a request how many bytes its streamed response keeps in memory. The server counts them
+against the client's memory limit until the response is sent."""

@@ -56,7 +56,8 @@ logger = logging.getLogger("contextstore.http")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=-]{1,128}\Z")
 UPLOAD_ABOVE_BYTES = 64 * KIB
 UNKNOWN_BODY_BYTES = 512 * KIB
-"""The size that admission control assumes for a body without `Content-Length`."""
+"""The memory to reserve for a request body whose size is unknown because it has no
+`Content-Length`."""
 INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
@@ -70,10 +71,11 @@ Task = asyncio.Task[Any]
 
 
 class Deadlines:
-    """Cancels the task of a request `timeout_s` after it began, with one timer for all requests.
+    """Enforces the request timeout, by cancelling a request's task `timeout_s` after it began.
 
-    `asyncio.timeout` would arm and disarm a timer for each request, a tenth of the work of a small
-    one. All requests have the same limit, so they expire in the order in which they began."""
+    One timer serves all requests, since they expire in the order in which they began. A timer per
+    request, as with `asyncio.timeout`, would take a tenth of a small request's CPU time.
+    """
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -152,8 +154,9 @@ class Middlewares:
 
     @web.middleware
     async def admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Check the host name, the key, its rate and its prefix, wait for admission, run the
-        handler within the timeout, and compress its response."""
+        """Authenticate and authorize a request, apply its API key's rate limit, and wait until the
+        node has capacity. Then run the handler within the request timeout, and compress the
+        response."""
         environment = self._environment
         environment.access.check_host(request)
         route = environment.routes.get(request.match_info.route)
@@ -208,8 +211,12 @@ class Middlewares:
         route: Route,
         admitted: Admitted,
     ) -> Admitted | None:
-        """Choose the queue to which a connection's unsent bytes are charged. Returns the admission
-        to hold while the handler runs, or None if it was released."""
+        """Tell the connection against which client's memory limit its unsent response bytes count.
+
+        `admitted` is the request's reservation of the node's capacity, and is returned for the
+        caller to hold. For a stream or a long poll, the reservation is released and the result is
+        None.
+        """
         if not route.is_waiting:
             if connection is not None:
                 connection.flow = admitted.ticket.flow
@@ -243,7 +250,8 @@ class Middlewares:
     async def _write_within_limit(
         self, request: web.Request, handler: Handler, admitted: Admitted
     ) -> web.StreamResponse:
-        """Run the handler of a write whose key has a storage limit."""
+        """Run a write's handler while the size of its body is reserved in the API key's storage
+        quota. Raises `StorageLimitExceeded` if the write does not fit."""
         environment, identity = self._environment, request[IDENTITY]
         assert identity.storage_bytes is not None
         try:
@@ -311,7 +319,8 @@ class Middlewares:
 
 
 class HttpMetrics(Collector):
-    """All metrics of one HTTP API. Registers itself on the environment's registry."""
+    """Collects the Prometheus metrics of the HTTP API, such as request counts and latencies.
+    Creating the collector registers it for `/metrics`."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment

@@ -18,7 +18,8 @@ MODEL_PATHS = (
     *("/v1/models", "/v1/completions", "/v1/embeddings"),
     *("/chat/completions", "/responses", "/models"),  # from a base URL without /v1
 )
-"""The paths that an SDK of OpenAI or Anthropic calls first, if it is given a node's URL."""
+"""Paths of the OpenAI and Anthropic APIs. A request for one of them means that a model's SDK was
+pointed at a node by mistake, so the 404 explains that."""
 
 
 class Unauthenticated(ApiError):
@@ -28,8 +29,8 @@ class Unauthenticated(ApiError):
 
 
 class Forbidden(ApiError):
-    """The key is valid but lacks the scope or the prefix, or the request's origin or host name is
-    not allowed."""
+    """The request is not allowed (403): its API key lacks a permission or belongs to another
+    tenant, or its origin or host name is not accepted."""
 
     code = "forbidden"
 
@@ -55,7 +56,8 @@ class ExpectationFailed(ApiError):
 
 
 class InternalError(ApiError):
-    """A bug. The node's log has the details under the request id; the response has none."""
+    """An unexpected error in the node (500). The response hides the details, which are in the
+    node's log under the request id."""
 
     code = "internal_error"
 

@@ -28,19 +28,21 @@ from context_node.base.security.key_format import Scope
 
 
 class Confinement(Enum):
-    """How a route keeps a tenant's API key away from other tenants' data (promise S6)."""
+    """How a route keeps a tenant's API key away from other tenants' data (S6 in
+    docs/promises.md)."""
 
     CLOSED = auto()
     """Tenants' keys get 403. This is the default, so that a new route cannot leak data by
     accident."""
     PATH = auto()
-    """The context id in the path must begin with the key's prefix. The handler checks any other ids
-    and names with `auth.py`."""
+    """A tenant may call the route only if the context id in the URL path belongs to that tenant.
+    The handler must check any other ids in the request itself, with `auth.py`."""
     HANDLER = auto()
-    """The path has no context id, so the handler itself must check every id and listing with
-    `auth.py`."""
+    """Tenants may call the route, and the handler itself must restrict them to their own data, with
+    `auth.py`. This is for routes without a context id in the path, such as lists."""
     SHARED = auto()
-    """The response is the same for all keys, and says nothing about contexts."""
+    """Any tenant may call the route, because the response is the same for everyone and reveals
+    nothing about contexts."""
 
 
 READ, WRITE, ADMIN = Scope.READ, Scope.WRITE, Scope.ADMIN
@@ -76,11 +78,14 @@ class Route:
     returns: type | UnionType | None
     """The type of the response's JSON body. None: no JSON body."""
     statuses: tuple[int, ...]
-    """The statuses of a success. The first is the default."""
+    """The HTTP statuses that the route returns on success. The first is used unless the handler
+    sets another."""
     errors: tuple[int, ...] = ()
-    """The documented error statuses, besides those that any key or body can cause."""
+    """The route's specific error statuses for the OpenAPI document, such as 404. General ones, such
+    as 401 and 413, are added automatically."""
     tenant_scope: Scope | None = None
-    """The scope that a tenant's API key needs, if it differs from `scope`."""
+    """The permission that a tenant's API key needs for this route, if it differs from `scope`. For
+    example, tenants can list their own audit events with `read` instead of `admin`."""
     content_type: str = JSON
     """Content type of a response that is not JSON."""
     body_types: tuple[str, ...] = (JSON,)
@@ -93,24 +98,27 @@ class Route:
     is_write: bool = False
     """Whether the request changes state, so that its outcome is unknown after a timeout."""
     is_audited: bool = False
-    """Whether each call makes an audit event. Every administrative write does."""
+    """Whether calls to the route are recorded in the audit trail. This is the default for
+    administrative writes."""
     makes_room: bool = False
     """Whether the write only removes data, and so is exempt from storage limits. DELETE routes are
     always exempt."""
     is_repeated: bool = False
-    """Whether programs send an administrative call again and again, so that equal calls share one
-    audit event."""
+    """Whether identical calls to the route are recorded in the audit trail only once a day. This is
+    for calls that programs send many times, such as uploading the parts of a backup."""
     is_stream: bool = False
     """Whether the route streams data, and so is exempt from the request timeout."""
     has_ranges: bool = False
-    """Whether the route accepts the `Range` header. Such a route also accepts HEAD, unlike other
-    streams."""
+    """Whether the route is a download that supports the `Range` header and HEAD requests."""
     is_exempt: bool = False
-    """Whether it bypasses admission control. Probes and administration must work under load."""
+    """Whether requests skip the queue that protects the node from overload. Health probes and
+    administration do, because they must work under load."""
     is_waiting: bool = False
-    """Whether a request mostly waits for events, so that it is not counted as in progress."""
+    """Whether the route's requests are mostly idle, as streams and long polls are. They do not
+    count against the limit on requests in progress."""
     is_frequent: bool = False
-    """Whether the route is busy enough to be matched first. The router tries paths in order."""
+    """Whether the route gets much traffic. Such routes are registered first, because the router
+    tries paths in order."""
 
     @property
     def is_timed(self) -> bool:
@@ -121,8 +129,8 @@ class Route:
 
 
 class Routes(list[Route]):
-    """The routes of one module. `tag` is their section of the OpenAPI document, and `defaults` are
-    fields of `Route`."""
+    """Collects the routes that one module declares. `tag` is their section in the OpenAPI document,
+    and `defaults` are `Route` options that apply to all of them."""
 
     def __init__(self, tag: str, **defaults: Any) -> None:
         self._defaults = {"tag": tag, **defaults}

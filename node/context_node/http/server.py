@@ -1,12 +1,11 @@
-"""Serves the application on a socket, limits its connections, and stops gracefully.
+"""Serves the HTTP API on a socket, limits its connections, and shuts down gracefully.
 
-The limits apply before any key is checked. aiohttp limits each header, but neither the number of
-connections, nor the time and the memory that incomplete headers take. So a `ClientConnection`
-stands between the socket and aiohttp, as TLS does: it is the protocol of the socket, and the
-transport of aiohttp. It parses no HTTP. The middleware `track_request` reports to it when a request
-begins and ends.
+aiohttp limits the size of each header, but not the number of connections, nor the time and memory
+that incomplete headers take. To enforce those limits before any API key is checked, a
+`ClientConnection` sits between each socket and aiohttp and passes the bytes through. It does not
+parse HTTP, so the middleware `track_request` tells it when a request begins and ends.
 
-"Headers" here means the request line with its headers.
+In this module, "headers" includes the request line.
 """
 
 import asyncio
@@ -30,33 +29,36 @@ from context_node.http.responses import encode_error
 logger = logging.getLogger("contextstore.http")
 
 KEEPALIVE_S = 75.0
-"""Longer than the usual idle timeout of load balancers (60 s), so that they close the connection
-first."""
+"""The seconds for which an idle HTTP connection stays open. This exceeds the usual 60 s of load
+balancers, so that they never reuse a connection that the node is just closing."""
 SHUTDOWN_TIMEOUT_S = 10.0
 TLS_HANDSHAKE_S = 10.0
-"""Maximum duration of a TLS handshake. The other connection limits apply only after the
-handshake."""
+"""The seconds that a client has to complete the TLS handshake. It needs its own timeout, because
+the server's other limits on a connection begin only afterwards."""
 BACKLOG = 4096
 LISTENERS_PER_SOCKET = 32
 """Number of listeners on one socket. In uvloop, a listener accepts only one connection per loop
 iteration, so with a single listener a health probe would wait behind every new client."""
 READ_AHEAD_BYTES = 64 * 1024
-"""aiohttp stops reading a socket when twice this much of a body is unread."""
+"""The size of aiohttp's read buffer for a request body. aiohttp pauses the socket when twice this
+much is waiting for the handler."""
 STOP_REASON = "the node is stopping"
 HEADERS_BYTES_MAX = 64 * 1024
 """Maximum size of a request line, and of the incomplete headers of one connection."""
 FIELD_BYTES_MAX = 16 * 1024
 """Maximum size of one header."""
 ALL_HEADERS_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum size of the incomplete headers of all connections. Above it, the oldest is closed."""
+"""Maximum memory for partly received request headers, across all connections. Above it, the
+connection that has been sending its headers the longest is closed."""
 DISCARD_BYTES_MAX = 16 * 1024 * 1024
 """Maximum number of bytes of a rejected body that are read and discarded, so that the client sees
 the response instead of a connection reset."""
 DISCARD_S = 3.0
 """Maximum time spent on discarding the rest of a rejected request."""
 SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
-"""The minimum rate at which a client must read its response. A slower client is disconnected, but
-only if other requests, or other streams of its key, are waiting for memory."""
+"""A client counts as slow if it reads fewer than this many bytes of its response in this many
+seconds. A slow client is disconnected if other requests, or other streams of its API key, are
+waiting for memory."""
 END_OF_HEADERS = b"\r\n\r\n"
 
 
@@ -128,8 +130,12 @@ class HttpServer:
         self.url = f"{scheme}://{host}:{self.port}"
 
     async def stop(self, drain_s: float = 0.0) -> None:
-        """Fail readiness, continue to serve for `drain_s` seconds, close the streams with a reason,
-        finish the requests in progress, and close. Afterwards no request is in progress."""
+        """Shut the server down gracefully, and return when no request is left.
+
+        For `drain_s` seconds the server fails its readiness check but still serves, so that load
+        balancers can remove it. Then it ends all streams, finishes the running requests, and closes
+        its connections.
+        """
         self.environment.drain()
         if drain_s > 0:
             await asyncio.sleep(drain_s)
@@ -144,7 +150,8 @@ class HttpServer:
 
 @web.middleware
 async def track_request(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Keep the connection busy until the response is sent, then discard an unread body."""
+    """Mark the request's connection as busy until the response is sent, so that it is not closed as
+    idle. Afterwards, discard any part of the request body that the handler did not read."""
     connection, body = request.transport, request.content
     if not isinstance(connection, ClientConnection):  # The client has disconnected.
         return await handler(request)
@@ -182,17 +189,21 @@ class ClientConnections:
         self.limits = limits
         self.metrics = metrics
         self._unauthenticated: OrderedDict[ClientConnection, None] = OrderedDict()
-        """Connections without a request that passed the key check, least recently used first."""
+        """The connections that have not yet sent an authenticated request, least recently used
+        first."""
         self._authenticated: OrderedDict[ClientConnection, None] = OrderedDict()
-        """All other connections, least recently used first."""
+        """The connections that have sent an authenticated request, least recently used first."""
         self._incomplete: dict[ClientConnection, int] = {}
-        """The size of the incomplete headers of each connection that has some, oldest first."""
+        """Maps each connection that is partway through sending request headers to the bytes
+        received so far, oldest first."""
         self._incomplete_bytes = 0
 
     def admit(self, connection: "ClientConnection") -> bool:
-        """Add a connection. At the limit it replaces the longest idle one; False if all are busy.
+        """Register a new connection, and return whether there was room for it.
 
-        Unauthenticated connections are replaced first, so that they cannot displace clients."""
+        At the connection limit, the longest idle connection is closed to make room, preferably one
+        that has never authenticated. If all are busy, the result is False.
+        """
         if self.metrics.connections >= self.limits.connections_max and not (
             self._evict_idle(self._unauthenticated) or self._evict_idle(self._authenticated)
         ):
@@ -247,7 +258,9 @@ class ClientConnections:
 
 
 class ClientConnection(asyncio.Protocol, asyncio.Transport):
-    """One client's connection. `create_handler` returns aiohttp's protocol for it."""
+    """Sits between one client's socket and aiohttp, and enforces the limits on slow or oversized
+    headers and on unread responses. `create_handler` creates the aiohttp protocol to which it
+    passes the bytes."""
 
     _socket: asyncio.Transport
 
@@ -258,27 +271,30 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         self.is_busy = False
         """Whether a request is in progress."""
         self.is_upgraded = False
-        """Whether the connection is a WebSocket, so that no headers follow."""
+        """Whether the connection was upgraded to a WebSocket. Its incoming bytes then no longer
+        count against the limits on HTTP headers."""
         self.flow: Flow | None = None
-        """The admission queue to which the current request's memory is charged. None if the request
-        was not admitted."""
+        """The per-client request queue against whose memory limit the current response counts. None
+        if the request did not pass through such a queue, as with a health probe."""
         self.response_bytes = 0
         """The size of the current response, if known. The whole response stays in memory until its
         last byte is sent."""
         self._connections = connections
         self._handler = create_handler()
         self._timer: asyncio.TimerHandle | None = None
-        """Closes the connection if its first request does not arrive in time, or some time after a
-        rejection."""
+        """The timer that closes the connection if its first request does not arrive in time, or
+        shortly after it has sent invalid HTTP."""
         self._is_admitted = False
         self._is_rejected = False
         self._body: StreamReader | None = None
         """The body of the newest request. Bytes after its end belong to the next request."""
         self._pending_bytes = 0
-        """Bytes that arrived for requests that have not begun."""
+        """The number of bytes received for upcoming requests, whose handlers have not started
+        yet."""
         self._pending_requests = 0
-        """An upper bound on the number of requests whose headers have arrived, but which have not
-        begun. Empty lines in a body are counted too."""
+        """The number of requests whose headers have fully arrived but whose handlers have not
+        started. It may be too high, because every blank line received is taken for the end of
+        headers."""
         self._last_bytes = b""
         """The last three bytes received, kept because `END_OF_HEADERS` may be split between two
         reads."""
@@ -301,11 +317,13 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         self._connections.mark_used(self)
 
     def mark_authenticated(self) -> None:
-        """Record that a request passed the key check."""
+        """Record that this connection has sent an authenticated request. At the connection limit,
+        unauthenticated connections are closed first."""
         self._connections.mark_authenticated(self)
 
     def disconnect(self) -> None:
-        """Close the socket, and release its share of the limits without waiting for the close."""
+        """Close the socket, and at once stop counting the connection against the server's
+        limits."""
         self._connections.remove(self)
         self._socket.close()
 
@@ -407,7 +425,8 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
             self._socket.resume_reading()
 
     def _reject(self, why: str) -> None:
-        """Respond with 400, and discard what the client sends until it closes or time is up."""
+        """Respond to invalid HTTP with 400. Further input is discarded until the client
+        disconnects, or `DISCARD_S` seconds have passed."""
         if self._is_rejected or self._socket.is_closing():
             return
         self._is_rejected = True
@@ -428,8 +447,9 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
 
 
 class _Unsent:
-    """Charges the memory of an unread response to its client until `release`. Disconnects a slow
-    reader if others need that memory."""
+    """Tracks a response that is stuck in the socket's buffer because the client is not reading fast
+    enough. Its bytes count against the client's memory limit until `release`. If other requests
+    need the memory, a slow client is disconnected."""
 
     def __init__(
         self, connections: ClientConnections, socket: asyncio.Transport, flow: Flow, size: int
@@ -470,7 +490,8 @@ def _bad_http_response(why: str) -> bytes:
 
 
 async def _discard(body: StreamReader) -> None:
-    """Read the rest of a body, within the limits. If it does not end, aiohttp disconnects."""
+    """Read and drop the unread rest of a request body, so that the client sees the response instead
+    of a connection reset. Gives up after `DISCARD_BYTES_MAX` bytes or `DISCARD_S` seconds."""
     size = 0
     try:
         async with asyncio.timeout(DISCARD_S):

@@ -1,12 +1,12 @@
-"""Stream tickets, for clients that cannot set headers, such as a browser's `EventSource`.
+"""Stream tickets: signed tokens with which a browser can stream one context without an API key.
 
-A ticket is signed, and nothing is stored. It gives access to the stream of one incarnation of one
-context, until a fixed time. Revoking the API key that created it invalidates it.
+A ticket goes in the URL, because a browser's `EventSource` cannot set headers. The node stores
+nothing. A ticket stops working when it expires, when its context is permanently deleted, or when
+the API key that created it is revoked.
 
-`EventSource` opens a lost stream again with the old URL, whose ticket has expired, and with the id
-of the last event in `Last-Event-ID`. So on a stream that a ticket opened, each id ends with a
-renewed ticket: `17~TICKET`. Headers are not logged, so this one may be valid for longer. Renewal
-never moves the end of the access.
+URLs end up in logs, so that ticket expires quickly. To let the browser reconnect later, each event
+id carries a longer-lived ticket (`17~TICKET`), which `EventSource` sends back in the
+`Last-Event-ID` header. All access ends `ACCESS_S` seconds after the first ticket was issued.
 """
 
 import base64
@@ -20,11 +20,12 @@ from context_node.http.responses import Unauthenticated
 
 SEPARATOR = "~"
 ACCESS_S = 3600.0
-"""Time from the creation of a ticket to the end of all its streams."""
+"""The seconds for which a browser can keep streaming with one ticket (its temporary access token),
+including reconnects. After that it needs a new ticket."""
 
 _FIELDS = struct.Struct(">ddq")
-"""The binary layout of a ticket: `expires_at`, `ends_at` and `incarnation` (-1 for None). The id of
-the API key follows."""
+"""The binary layout of the numbers in a signed stream token: the `Ticket` fields `expires_at`,
+`ends_at` and `incarnation` (-1 for None). The id of the API key follows them."""
 _SIGNATURE_BYTES = 16
 
 
@@ -35,8 +36,8 @@ class Ticket:
 
     context_id: str
     incarnation: int | None
-    """Distinguishes the context from later ones that reuse its id. None if the context did not
-    exist yet; the first stream then fills it in."""
+    """A number that tells the ticket's context apart from any later context that reuses its id
+    after an erasure. None if the context did not exist yet when the ticket was issued."""
     key_id: str
     """The id of the API key that created the ticket."""
     expires_at: float
@@ -46,15 +47,17 @@ class Ticket:
 
     @property
     def origin(self) -> tuple[str, str, float]:
-        """A value that identifies the ticket together with all its renewals."""
+        """An identifier that stays the same when the ticket is renewed, so that renewing cannot
+        bypass the limit on streams per ticket."""
         return self.context_id, self.key_id, self.ends_at
 
 
 class Tickets:
-    """Creates and verifies tickets. `now` returns seconds since the epoch.
+    """Issues and verifies tickets, the signed tokens with which browsers open streams without an
+    API key. `now` returns seconds since the epoch.
 
-    `keys` returns at most two signing keys. A node accepts a ticket if it shares one of them with
-    the node that issued it, so tickets stay valid while the nodes change their keys one by one.
+    `keys` returns one signing key, or two during a rotation. A ticket is signed with each, so any
+    node that has either key accepts it.
     """
 
     def __init__(
@@ -70,7 +73,8 @@ class Tickets:
         return self._sign(Ticket(context_id, incarnation, key_id, now + self.ttl_s, now + ACCESS_S))
 
     def renew(self, ticket: Ticket) -> str:
-        """Create a ticket for reconnecting to the same stream, valid until `ends_at`."""
+        """Return a signed copy of a stream's access token with a later expiry, so that the browser
+        can reconnect. The expiry never passes the ticket's final deadline, `ends_at`."""
         expires_at = ticket.ends_at
         # An unbound ticket would open any later context with this id, so it must stay short-lived.
         if ticket.incarnation is None:
@@ -124,25 +128,33 @@ def ticket_in(last_event_id: str) -> str:
 
 
 class EventIds:
-    """Generates the ids of one stream's server-sent events. `renew` returns a fresh ticket to add
-    to each id, and is None if the client uses an API key."""
+    """Generates the `id:` of each server-sent event in one stream. A browser sends the last id back
+    when it reconnects, so the id has the seq at which to resume, plus a fresh access token (ticket)
+    if the client has no API key."""
 
     def __init__(self, renew: Callable[[], str] | None, last_seq: str) -> None:
-        """`last_seq`: the seq that the client sent in `Last-Event-ID`, or ""."""
+        """Start the event ids at `last_seq`, the seq that a reconnecting client sent in
+        `Last-Event-ID`, or "" for a new stream. `renew` returns a fresh access token to add to each
+        id, and is None if the client uses an API key."""
         self._renew = renew
         self._last = last_seq.encode()
         self._highest = int(last_seq) if last_seq.isdecimal() else 0
 
     def for_seq(self, seq: int, is_branch: bool = False) -> bytes:
-        """Return the event id for a message. Ids decrease only when the active branch changes, so
-        that an update to an earlier message does not rewind the client."""
+        """Return the SSE id for an event about the message `seq`.
+
+        The id is the highest seq sent so far, so that an update to an old message does not make a
+        reconnecting client replay the later ones. If the chat has switched to another branch
+        (`is_branch`), the id is reset to `seq`.
+        """
         self._highest = seq if is_branch else max(self._highest, seq)
         self._last = b"%d" % self._highest
         return self._last + self._ending()
 
     def heartbeat(self) -> bytes:
-        """Return a heartbeat as an SSE comment. If the stream uses a ticket, the heartbeat also
-        repeats the last event id with a renewed ticket."""
+        """Return a heartbeat as an SSE comment. For a client with a temporary access token
+        (ticket), it also sends an event id with a fresh token, so that an idle stream can still
+        reconnect."""
         if self._renew is None:
             return b": heartbeat\n\n"
         return b": heartbeat\nid: %b%b\n\n" % (self._last, self._ending())

@@ -1,6 +1,8 @@
-"""An OpenTelemetry span for each request to the API. Importing it needs the extra `tracing`.
+"""Records an OpenTelemetry span for each API request. This module needs the pip extra `tracing`.
 
-Invariant: a span has no content, key or ticket. So it has no URL, header or text of an exception.
+Spans must never contain chat content or credentials, so they omit URLs, headers and exception
+messages.
+
 Source: https://opentelemetry.io/docs/specs/semconv/http/http-spans/
 """
 
@@ -17,8 +19,8 @@ from context_node.state.api.errors import InvalidRequest
 
 
 def trace_requests(tracer: Tracer) -> Middleware:
-    """Build a middleware that continues the trace in the `traceparent` header. Probes and pages get
-    no span."""
+    """Build a middleware that records a span for each request, continuing the caller's trace from
+    the `traceparent` header. Public routes, such as health checks and web pages, get no span."""
 
     @web.middleware
     async def trace(request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -1,5 +1,5 @@
-"""The client's logic without I/O: it builds requests and interprets responses.
+"""The logic that the sync and async clients share: it builds requests and interprets responses.
 
-Each call is a generator of steps, see `exchange`. `Store` and `AsyncStore` take the steps, and send
-the requests with `transports`.
+Each API call is a generator that yields instructions, such as "send this request" (see `exchange`).
+`Store` and `AsyncStore` carry out the instructions with an HTTP library (see `transports`).
 """

@@ -24,7 +24,8 @@ class _NoResponse(Exception):
 
 
 class AiohttpTransport:
-    """The `AsyncTransport` for a `ClientSession`."""
+    """Sends the async client's requests through an aiohttp `ClientSession` that the app
+    provides."""
 
     error: type[Exception] = _NoResponse
 

@@ -1,4 +1,5 @@
-"""Runs background work, such as lease renewals. Its errors are only logged."""
+"""Runs the client's background work, such as saving an answer while it streams, in tasks or
+threads. Errors in that work are logged, not raised."""
 
 import asyncio
 import threading
@@ -58,8 +59,8 @@ class Background:
             threading.Thread(target=run, name="contextstore", daemon=True).start()
 
     def cancel(self) -> None:
-        """Do nothing. Threads cannot be cancelled, but each ends at its next request because the
-        connections are closed."""
+        """Do nothing, because threads cannot be cancelled. This is called when the client closes,
+        and each thread then ends by itself when its next request fails."""
 
     def new_signal(self) -> Signal:
         return threading.Event()

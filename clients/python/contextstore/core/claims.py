@@ -1,8 +1,10 @@
-"""A fallback lock that lets only one worker answer a question, for clusters without leases: those
-that run 0.2, or whose upgrade is not finalized.
+"""A fallback lock that keeps two workers of an app from answering the same question. It is for
+clusters that lack the server's own locks (leases), because they run 0.2 or have not finished
+upgrading.
 
-A worker takes the lock by using an idempotency key, which only one worker can do. It releases the
-lock by using a second key. Remove this module when 0.2 is no longer supported.
+The server accepts each idempotency key for only one request. So a worker takes the lock by being
+the first to send an empty write with an agreed key, and releases it by using a second key. Remove
+this module when 0.2 is no longer supported.
 """
 
 from itertools import count
@@ -12,12 +14,13 @@ from contextstore.core.errors import Conflict
 from contextstore.core.exchange import Steps
 
 TIMEOUT_S = 120.0
-"""How long a worker waits for each earlier holder of the lock before it assumes that the holder has
-died."""
+"""The seconds to wait for another worker that has locked a question, before assuming that it has
+died. The wait is repeated for each worker that took the lock and never released it."""
 
 
 class Claim:
-    """One worker's lock on a question, built from idempotency keys. `lease_id` has the form
+    """A lock that lets only one worker answer a question, emulated with idempotency keys for
+    servers that have no such locks. `lease_id` identifies the question and the worker, as
     `TURN:WORKER`."""
 
     def __init__(self, context: ContextCalls, lease_id: str) -> None:
@@ -29,6 +32,8 @@ class Claim:
         """Try to take the lock. Returns False if another worker holds it."""
         waited_s = self._context.exchange.nodes.clock() - self._began_at
         first = "lease-" + self._lease_id.partition(":")[0]
+        # A key can be used only once, so each new holder of the lock needs the next key in the
+        # series.
         for attempt in count():
             key = f"{first}-{attempt}" if attempt else first
             if (yield from self._use(key)):

@@ -42,8 +42,9 @@ MessageName = int | str
 """The seq or the id of a message."""
 
 INLINE_BYTES_MAX = 2048
-"""Maximum size of the settings that are sent with every request. Larger settings, and any with
-tools, are sent as a hash unless the node asks for them."""
+"""A context's settings, such as its system prompt, are sent with each append and window read if
+they fit in this size. Larger settings, and any with tools, are replaced by their hash unless the
+node asks for them."""
 
 
 class WindowRead(NamedTuple):
@@ -57,8 +58,8 @@ class WindowRead(NamedTuple):
     cache_marks: bool = True
 
     def key(self, path: str) -> Key:
-        """Return the cache key for this read. Reads that differ only in the size of their budget
-        share a key. Raises `TypeError` if `format` is not a string."""
+        """Return the key under which the client caches the window for these options and the context
+        at `path`. Raises `TypeError` if `format` is not a string."""
         if not isinstance(self.format, str):
             raise TypeError(
                 'The first argument is the format of the window, as in step("openai", message).'
@@ -121,7 +122,7 @@ def warn_if_shadowed(method: str, path: str) -> None:
 
 def context_path(context_id: Any, prefix: str) -> str:
     """Return the URL path of a context. Raises `ValueError` unless the id is a non-empty string, so
-    that users with the id `None` never share a chat."""
+    that an app that passes None by mistake does not put all its users in one chat."""
     if not isinstance(context_id, str) or not context_id:
         raise ValueError(f'The id of a context is a text such as "chat-42", not {context_id!r}.')
     # Dots are escaped too, because `..` would be resolved to another path.
@@ -129,10 +130,11 @@ def context_path(context_id: Any, prefix: str) -> str:
 
 
 class ContextCalls:
-    """The calls on one context.
+    """Implements the client's methods for one context, as generators that yield the requests to
+    send.
 
-    The context begins with its first message. Each append and each read of the window carries the
-    settings, so it does not matter what other clients have asked for.
+    `settings`, such as the model and the budget, are sent with each append and window read. So they
+    apply even if another client uses the same context with different settings.
     """
 
     def __init__(
@@ -149,8 +151,8 @@ class ContextCalls:
         self._id = context_id
         self._windows = windows
         self._has_read = False
-        """Whether this object has returned a window, so that the next append may be a model's
-        answer."""
+        """Whether this object has returned a window. If so, a later append may be the model's
+        answer, which must not recreate a chat that was erased in the meantime."""
         self._use(settings)
 
     def _use(self, settings: Mapping[str, Any]) -> None:
@@ -238,10 +240,14 @@ class ContextCalls:
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
     ) -> Steps[Response]:
-        """Send a request with this object's settings. Large settings are sent as a hash first, and
-        in full only if the node asks for them. Empty settings select the context's own, and are
-        sent only if `is_needed`."""
+        """Call `send` with `body` plus the context's settings, such as its model and tools.
+
+        For large settings, a hash is tried first, and the full settings follow only if the node
+        does not recognize it. Empty settings are left out, unless `is_needed`.
+        """
         settings, name = dict(self.settings), _given({"settings_hash": self._hash})
+        # Sending empty settings selects the context's stored ones, which a read of the window needs
+        # if another client has used different settings.
         if not (settings or is_needed):
             return (yield from send(body=body))
         if name:
@@ -387,7 +393,8 @@ class ContextCalls:
         return int(response.json()["version"])
 
     def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
-        """Change the active branch. `options` are the fields of the request body."""
+        """Switch to another branch of the chat, such as the version before an edit. `options` are
+        the arguments of `Context.switch_branch`."""
         response = yield from self.send("PUT", "/branch", body=_given(options), key=new_key())
         return parse_info(response.json(), self._prefix)
 
@@ -503,7 +510,7 @@ def _message_path(message: int | str) -> str:
 
 
 def key_info(exchange: Exchange) -> Steps[KeyInfo]:
-    """Return the prefix, limits and usage of the client's API key."""
+    """Fetch the permissions, limits and storage usage of the client's API key."""
     body = (yield from exchange.send(Request("GET", "/v1/key"))).json()
     used = body["usage"]
     return parse_response(KeyInfo, {**used, **body, "used_bytes": used["storage_bytes"]})

@@ -18,12 +18,13 @@ from contextstore.core.responses import Window
 
 SAVE_INTERVAL_S = 2.0
 SAVED_CHARS_PER_S = 20_000
-"""Limits the rate of saves. Each save sends the whole answer, so a long answer is saved less
-often."""
+"""Maximum characters per second spent on saving an answer while it streams. Each save resends the
+whole text, so an answer of 100,000 characters is saved only every five seconds."""
 PIECE_INTERVAL_S = 0.08
 PIECE_CHARS_MAX = 8192
 UPLOAD_IDLE_S = 5.0
-"""Time without new text after which the request for live text is ended."""
+"""The seconds without new text from the model after which the client ends the long request that
+forwards an answer to its readers. More text starts a new request."""
 
 
 class Draft:
@@ -42,22 +43,24 @@ class Draft:
         self.window: Window | None = None
         """The window that the model is answering."""
         self.ending: Ending | None = None
-        """How the answer ended. None while the stored message can still grow."""
+        """How the streamed answer ended, such as `stopped` or `abandoned`. None while it can still
+        grow."""
         self._context, self._lease, self._metadata = context, lease, metadata
         self._clock = context.exchange.nodes.clock
         self.seq = 0
-        """The seq of the stored message, or 0 before the first save."""
+        """The seq of the message in which this unfinished answer is saved, or 0 before the first
+        save."""
         self._saved_chars = self._shown_chars = 0
         self._save_at = self._show_at = 0.0
         self._error: ContextStoreError | None = None
         self._is_closed = self._is_saving = self._is_showing = False
         self._needs_check = False
-        """Whether the stored message must be read again, because the node no longer lists it as in
-        progress."""
+        """Whether to read the saved answer again to learn why it ended. This is set when the node
+        stops reporting it as in progress, for example after the user pressed stop."""
         self._saver, self._sender, self._saved = new_signal(), new_signal(), new_signal()
         self._stopping = threading.Lock()
-        """Keeps `add` from racing with a stop, so that a stopped answer stores exactly the text
-        that `add` accepted."""
+        """A lock that keeps new text from being added while the answer is being stopped, so that
+        the stored answer has exactly the text that was accepted."""
 
     def begin(self) -> Steps[None]:
         """Start saving the answer in the background."""
@@ -65,7 +68,8 @@ class Draft:
         yield Spawn(self._keep_saving())
 
     def add(self, text: str) -> None:
-        """Add text to the answer. Raises `Stopped`, or the error of an earlier save."""
+        """Add newly streamed text to the answer. Raises `Stopped` if the user has stopped the
+        answer, or the error with which a background save has failed."""
         with self._stopping:
             if self._lease.is_stopped or self.ending == "stopped":
                 raise Stopped("The answer was stopped.")
@@ -84,8 +88,8 @@ class Draft:
         self._sender.set()
 
     def settle(self) -> Steps[None]:
-        """Stop the background work and wait for a save in progress, so that it cannot arrive after
-        the final answer."""
+        """Stop saving the partial answer, and wait for any save in progress, so that it cannot
+        reach the node after the final answer."""
         self.close()
         while self._is_saving:
             yield Wait(self._saved)
@@ -129,8 +133,8 @@ class Draft:
             self.close()
 
     def _work(self) -> Steps[None]:
-        """Run one iteration of the background loop: react to a change of the lease, save new text,
-        or wait."""
+        """Take the next step in saving a streaming answer: handle a stop or a new reader, save new
+        text if a save is due, or wait."""
         lease, wait_s = self._lease, self._save_at - self._clock()
         if self._needs_check:
             self._needs_check = False
@@ -200,8 +204,9 @@ class Draft:
         return is_new and self._lease.is_followed
 
     def _next_piece(self) -> Steps[bytes]:
-        """Wait for new text, and return it as the next line of the live upload. Returns empty bytes
-        to end the upload."""
+        """Wait for new text from the model, and return all unsaved text as one JSON line for the
+        node to forward to readers. Returns empty bytes once the answer is closed or idle, which
+        ends the upload."""
         idle_at = self._clock() + UPLOAD_IDLE_S
         while not (self._is_closed or self._has_piece()) and self._clock() < idle_at:
             yield Wait(self._sender, idle_at - self._clock())

@@ -6,7 +6,7 @@ from typing import Any, Literal
 Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 
 ENDING = "ending"
-"""The field of an answer's metadata that has its `Ending`."""
+"""The metadata field that records how an answer ended, such as `completed` or `stopped`."""
 
 _CUT = {"length", "max_tokens", "max_output_tokens", "model_context_window_exceeded"}
 _FAILED = {"error", "failed", "content_filter", "content_filtered", "safety", "recitation"}
@@ -27,7 +27,7 @@ _REASON_PATHS = (
 
 
 def ending_for(reason: object) -> Ending:
-    """Map a provider's finish reason, a string or an enum, to an `Ending`."""
+    """Map a provider's finish reason, a string or an enum, to `length`, `failed` or `completed`."""
     name = str(getattr(reason, "value", reason)).lower()
     return "length" if name in _CUT else "failed" if name in _FAILED else "completed"
 

@@ -48,11 +48,13 @@ class TooLarge(ContextStoreError):
 
 
 class Conflict(ContextStoreError):
-    """The context is not in the state that the call expects. Read it again and decide."""
+    """The context is not in the state that the call expects, for example because another client has
+    appended first. Read the context again before you retry."""
 
     @property
     def version(self) -> int | None:
-        """The current version of the window, after a wrong `if_version` or `if_seq`."""
+        """The window's current version, if the call failed because its `if_version` or `if_seq`
+        condition did not hold."""
         return self.details.get("version")
 
     @property
@@ -67,23 +69,25 @@ class Deleted(Conflict):
 
 
 class Stopped(Conflict):
-    """Somebody has stopped the answer. The turn's `with` block catches this error, and keeps the
-    text so far."""
+    """The answer was stopped while it streamed, for example by the user's stop button. `with
+    chat.turn(...)` catches this error, and keeps the text so far."""
 
 
 class TurnTaken(Conflict):
-    """Another worker has taken over this question. Call `turn` again to get its answer."""
+    """Another process or task of your app has taken over answering this question. Call `chat.turn`
+    again to wait for its answer."""
 
 
 class Unavailable(ContextStoreError):
-    """No node could serve the request within `retry_s`. A write may have succeeded nevertheless.
-    Repeat it with the same `key`, and it takes effect only once."""
+    """No node could serve the request before the retries ran out (`retry_s`). A write may still
+    have succeeded. To repeat it safely, pass this error's `key` as the idempotency key."""
 
     key: str | None = None
 
 
 class RateLimited(Unavailable):
-    """The API key has exceeded its rate limit for all of `retry_s`. Send fewer requests."""
+    """The API key was still over its rate limit when the client's retries ran out. Send fewer
+    requests."""
 
 
 class StorageLimitExceeded(ContextStoreError):
@@ -92,8 +96,8 @@ class StorageLimitExceeded(ContextStoreError):
 
 
 class WindowNotRead(ContextStoreError):
-    """`step` has appended its messages, as `appended` says, but got no window. Do not append them
-    again; call `window`."""
+    """`step` appended its messages, but could not read the new window. Call `window` instead of
+    appending them again. The attribute `appended` has the result of the append."""
 
     appended: Appended | None = None
 

@@ -1,11 +1,12 @@
-"""Requests with retries, without I/O.
+"""Chooses the node for each request, and retries failures. It does no I/O, so the sync and async
+clients can share it.
 
-Each call of the client is a generator. It yields what is to be done next, a request or a pause, and
-gets the outcome back. `Store` and `AsyncStore` do it, each in its way.
+Each API call is a generator that yields instructions, such as `Send` or `Pause`. `Store` or
+`AsyncStore` carries out each instruction, and sends its outcome back into the generator.
 
-A request goes to the node that leads the context, if the `ShardMap` has it. Otherwise, or if that
-node fails, it goes to the given URL that responded last. If that one fails or is busy, the next one
-is tried. Writes have an idempotency key, so a retry never acts twice.
+A request goes to the leader of the context's shard, if that is known. Otherwise, or if the leader
+fails, the configured URLs are tried in turn. Writes have an idempotency key, so a retry never acts
+twice.
 """
 
 import json
@@ -30,14 +31,16 @@ UNREACHABLE_S = 60.0
 available."""
 PROBE_TIMEOUT_S = 2.0
 PROBES_FAILED_MAX = 2
-"""Number of failed probes after which a client that has never reached a node stops probing."""
+"""The client probes each node's advertised URL before using it. If none has ever been reachable, it
+abandons a round of probes after this many failures."""
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True)
 class Request:
-    """One request. `path` is escaped and has its query. `key` is its idempotency key."""
+    """An API request that is not yet addressed to a node. `path` is URL-escaped and includes the
+    query string, and `key` is the idempotency key."""
 
     method: str
     path: str
@@ -68,7 +71,8 @@ class Probe:
 
 @dataclass(frozen=True)
 class Spawn:
-    """An instruction to run another call's generator in the background."""
+    """An instruction to run `steps`, a generator of further instructions, in a background task or
+    thread."""
 
     steps: "Steps[None]"
 
@@ -165,12 +169,14 @@ class Nodes:
 
     @property
     def is_unreachable(self) -> bool:
-        """Whether the current node has failed lately."""
+        """Whether the configured URL that is next in line has failed in the last `UNREACHABLE_S`
+        seconds."""
         return self._unreachable_until.get(self._current, 0.0) > self.clock()
 
     def leave(self, node: int, busy_s: float) -> None:
-        """Record that `node` has failed, and move on to the next URL. `busy_s` is the node's
-        `Retry-After`; 0 marks it as unreachable."""
+        """Record that a request to the URL with index `node` has failed, and move on to the next
+        URL. `busy_s` is the response's `Retry-After` in seconds. If it is 0, the node counts as
+        unreachable."""
         self._busy_until[node] = self.clock() + busy_s
         self._unreachable_until[node] = 0.0 if busy_s else self.clock() + UNREACHABLE_S
         if self._current == node:
@@ -238,18 +244,20 @@ class Exchange:
                 raise
 
     def leader_url(self, path: str) -> str | None:
-        """Return the URL of the node that leads the context in `path`, if the map has it."""
+        """Return the URL of the leader node for the context in the URL path `path`, or None if the
+        client does not know it."""
         leader = self._map.leader(_context_in_path(path))
         return leader.url if leader else None
 
     def _spare(self) -> Node | None:
-        """Return a discovered node to use while the configured URL is unreachable, and otherwise
-        None."""
+        """Return another known node of the cluster if the URL that the app configured is
+        unreachable. Otherwise return None."""
         return self._map.any_node() if self.nodes.is_unreachable else None
 
     def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
-        """Return whether a request to a discovered node should be repeated at the configured
-        URL."""
+        """Return whether to resend a request to the app's configured URL, after trying a node that
+        the client discovered itself. That is needed if the node was unreachable, was not the
+        expected node, rejected the API key, or was unavailable as leader."""
         if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
             return True
         if outcome.status == 401:  # A proxy at the given URL may add the key.
@@ -259,7 +267,8 @@ class Exchange:
         return is_leader and outcome.status == 503 and _error(outcome).code != "overloaded"
 
     def _refresh(self) -> Steps[None]:
-        """Fetch the cluster's shard map, and probe the nodes whose URLs are not verified."""
+        """Ask the cluster which node leads each shard, and check at which URLs this client can
+        reach those nodes."""
         spare = self._spare()
         url = spare.url if spare else self.nodes.urls[self.nodes.current]
         outcome = yield Send("GET", f"{url}/v1/shards", self.headers, None)
@@ -276,7 +285,8 @@ class Exchange:
 
 
 class RetryBudget:
-    """How long a call may go on failing: `retry_s` seconds from its first failure."""
+    """Tracks the failures of one call, and decides how long to wait before each retry. It gives up
+    `retry_s` seconds after the first failure."""
 
     def __init__(self, nodes: Nodes, retry_s: float) -> None:
         self._nodes = nodes
@@ -284,7 +294,8 @@ class RetryBudget:
         self.renew()
 
     def renew(self) -> None:
-        """Forget the failures so far."""
+        """Reset the failure count and the retry deadline, for example after a stream has delivered
+        data."""
         self._until: float | None = None
         self._failures = 0
 
@@ -296,9 +307,9 @@ class RetryBudget:
         return self.after(node, outcome)
 
     def after(self, node: int | None, outcome: Response | Lost) -> float:
-        """Record a failure, and return the seconds to wait before the next attempt. `node` is the
-        index of the configured URL, or None for a discovered node. Raises `Unavailable` if the time
-        for retries is over."""
+        """Record a failed request, and return the seconds to wait before the next attempt. Raises
+        `Unavailable` if the time for retries is over. `node` is the index of the configured URL
+        that failed, or None if the request went to a node that the client discovered itself."""
         now = self._nodes.clock()
         if self._until is None:
             self._until = now + self._retry_s

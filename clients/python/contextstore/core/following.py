@@ -11,16 +11,16 @@ from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Se
 from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
-"""The number of updated messages whose revisions a stream remembers, to drop duplicates. A node
-repeats at most 100."""
+"""For how many messages a stream remembers the last delivered revision. A node may resend up to 100
+updated messages, and the client must recognize them as duplicates."""
 
 
 class Follower:
-    """The state of one stream, over any number of connections.
+    """Tracks the position in a context's live stream across reconnects, so that no message is lost
+    or repeated.
 
-    while not follower.is_over:
-        open `follower.request()`; give each chunk to `follower.messages`
-        wait for `follower.pause_s`
+    The caller does the I/O. Until `is_over`, it sends `request()`, passes each received chunk to
+    `messages`, and sleeps for `pause_s` when the connection ends.
     """
 
     def __init__(
@@ -36,31 +36,38 @@ class Follower:
         on_erased: Callable[[int], object] | None = None,
         on_hidden: Callable[[dict[str, Any]], object] | None = None,
     ) -> None:
-        """Start after the message `after_seq`. With -1, only new messages are delivered."""
+        """Prepare to stream the messages after `after_seq` from the context at `path`. With -1,
+        only new messages are delivered. `Context.follow` describes the callbacks."""
         self.is_over = False
-        """Whether the context was purged."""
+        """Whether the stream has ended for good, because its context was permanently deleted."""
         self.is_behind = False
-        """Whether the server has skipped messages. A new connection brings them."""
+        """Whether the server has skipped messages because this client read too slowly. The client
+        must then reconnect to get them."""
         self._exchange = exchange
         self._path = path
         self._node = 0
         self._is_first, self._is_direct = True, False
         self._retries = RetryBudget(exchange.nodes, exchange.retry_s)
         self._cursor = after_seq
-        """The highest seq that the app has."""
+        """The highest seq delivered to the app. After a reconnect, the stream resumes from
+        there."""
         self._revisions: dict[int, int] = {}
-        """The last revision delivered to the app for each message that may still grow, by seq."""
+        """Maps the seq of each streaming answer to the last revision delivered to the app, so that
+        duplicates can be dropped. Each save of an answer makes a new revision."""
         self._sealed_seq = 0
-        """Messages up to this seq are complete, unless they are in `_revisions`."""
+        """The seq at which a stream of only new messages began, or 0. Messages up to it are not
+        delivered, unless they were still being written then."""
         self._newest: dict[str, Any] = {}
-        """The data of the last message, which the next delta changes."""
+        """The last message received. `delta` events carry only changes, which are applied to this
+        copy."""
         self._on_delta = on_delta
         self._on_branch = on_branch
         self._on_metadata = on_metadata
         self._on_erased = on_erased
         self._on_hidden = on_hidden
         self._hiding: dict[str, Any] = {}
-        """The last value passed to `on_hidden`, kept so that only changes are reported."""
+        """Which messages are hidden from the model, as last reported to the app's `on_hidden`
+        callback. It is kept so that only changes are reported."""
         self._is_formatted = format != "parts"
         self._format = format
         self._media = media
@@ -116,7 +123,8 @@ class Follower:
                 self.is_over = True
 
     def _advance(self, seq: int, revision: int) -> bool:
-        """Note this revision of a message. Returns whether it is new to the app."""
+        """Record that the stream has received a revision of the message `seq`. Returns False if the
+        app already has that revision or a later one."""
         known = self._revisions.get(seq, revision if seq <= self._sealed_seq else 0)
         if seq <= self._cursor and revision <= known:
             return False
@@ -158,7 +166,8 @@ class Follower:
 
 
 def _apply_changes(data: JsonObject, changes: Iterable[JsonObject]) -> None:
-    """Change the data of a stream's last message as a `delta` event says."""
+    """Apply the changes from a stream's `delta` event to the message `data`, in place. Each change
+    appends text or sets a value at a JSON path."""
     for change in changes:
         *path, name = change["path"]
         holder = data

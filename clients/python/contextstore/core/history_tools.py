@@ -1,8 +1,10 @@
-"""The tools with which a model searches its history, reads a message, and keeps a user's profile.
+"""Tools that let a model search its chat history, read an old message, and remember or forget facts
+about the user.
 
-`clients/typescript/src/history-tools.ts` gives the same results. The node leaves results that
-begin with `[history: ` out of its index, since a search would find itself. It also reads in them
-which messages they quote, and erases them with those.
+The node relies on the format of their results, which begin with `[history: `. It keeps such results
+out of its search index, so that searches do not find earlier searches. It also parses which
+messages a result quotes, so that erasing a message erases the quotations too.
+`clients/typescript/src/history-tools.ts` must produce the same text.
 """
 
 import copy
@@ -23,14 +25,17 @@ SEARCH, READ, REMEMBER, FORGET = "search_history", "read_message", "remember", "
 RESULTS, RESULTS_MAX = 5, 10
 READ_CHARS = 4_000
 LEAD_CHARS = 200
-"""The number of characters that a read shows before the text that it was asked to find."""
+"""When a model asks the `read_message` tool to find a phrase, the excerpt starts up to this many
+characters before the match."""
 
 Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
-"""Searches the context, given the text and the other parameters."""
+"""A function that searches a chat's history, given the search text and query parameters such as
+`limit`."""
 
 
 class History(NamedTuple):
-    """The chat that the history tools work on. Its full id is `prefix` followed by `id`."""
+    """What the model's search and memory tools need to access one chat. The server knows the chat
+    by the tenant's `prefix` followed by `id`."""
 
     calls: ContextCalls
     search: Search
@@ -40,22 +45,26 @@ class History(NamedTuple):
 
 
 class _Mistake(Exception):
-    """A failed call. Its message gives the model the next step."""
+    """A model's tool call cannot be carried out. The error's text is returned to the model, and
+    tells it what to do next."""
 
 
 @checked_keywords
 def history_tools(format: str = "openai", *, profile: bool = False) -> list[dict[str, Any]]:
-    """The definitions of `search_history` and `read_message`. `Context.run_history_tool` runs them.
+    """Return the definitions of the tools `search_history` and `read_message`, with which a model
+    can look up messages that are no longer in its window. Run the model's calls with
+    `Context.run_history_tool`.
 
         chat = store.context("chat-42", model="gpt-5.2", tools=[*own, *history_tools()])
 
     Args:
-        format: Of the SDK that gets them: `openai`, `openai-responses`, `anthropic`, `gemini`,
-            `bedrock` or `langchain`. The setting `tools` of a context takes any of them.
-        profile: Add `remember` and `forget`, for a context whose recall has a `scope`.
+        format: The SDK format of the definitions: `openai`, `openai-responses`, `anthropic`,
+            `gemini`, `bedrock` or `langchain`. A context's `tools` setting accepts any of them.
+        profile: Add the tools `remember` and `forget`, which keep facts about the user across
+            chats. The context's policy must set `recall.scope`.
 
     Raises:
-        ValueError: It is another format.
+        ValueError: The format is unknown.
     """
     tools = []
     for function in copy.deepcopy(HISTORY_TOOLS + PROFILE_TOOLS * profile):
@@ -76,7 +85,8 @@ def history_tools(format: str = "openai", *, profile: bool = False) -> list[dict
 
 
 def run(history: History, name: str, given: Any, chars_max: int) -> Steps[str]:
-    """Run a model's call of a history tool, and return the result or the error as text."""
+    """Run a model's call of `search_history`, `read_message`, `remember` or `forget` with the
+    arguments `given`. Returns the result or the error as text for the model."""
     if chars_max < 1:
         raise ValueError("chars_max must be positive.")
     try:
@@ -106,7 +116,8 @@ def _arguments(given: Any) -> Mapping[str, Any]:
 
 
 def _number(arguments: Mapping[str, Any], name: str, default: int | None = None) -> int:
-    """Read an integer argument. Models also write 7.0, "7" and "#7", and null for a default."""
+    """Read an integer argument from a model's tool call. It also accepts 7.0, "7" and "#7", which
+    models often write, and treats null as `default`."""
     value = default if arguments.get(name) is None else arguments[name]
     if not (match := re.fullmatch(r"#?([0-9]{1,12})(\.0)?", str(value))):
         raise _Mistake(f"`{name}` must be a whole number, such as 3. Call the tool again.")

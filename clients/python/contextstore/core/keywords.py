@@ -1,4 +1,4 @@
-"""Names the nearest option when a call gets an unknown keyword argument.
+"""Adds "Did you mean …?" to the error for an unknown keyword argument.
 
 Python itself does so only from 3.13 on, and only for small misspellings.
 """
@@ -14,7 +14,8 @@ Class = TypeVar("Class", bound=type)
 
 
 def checked_methods(cls: Class) -> Class:
-    """Apply `checked_keywords` to the constructor and the public methods of a class."""
+    """Decorate a class so that its constructor and public methods reject an unknown keyword
+    argument with a "Did you mean …?" hint."""
     for name, method in list(vars(cls).items()):
         if inspect.isfunction(method) and (name == "__init__" or not name.startswith("_")):
             setattr(cls, name, checked_keywords(method))
@@ -22,7 +23,8 @@ def checked_methods(cls: Class) -> Class:
 
 
 def checked_keywords(function: Function) -> Function:
-    """Make a function raise a `TypeError` with the nearest name for an unknown keyword."""
+    """Decorate a function so that an unknown keyword argument raises a `TypeError` that suggests
+    the most similar valid name."""
     spec = inspect.getfullargspec(function)
     names = [name for name in spec.args + spec.kwonlyargs if name != "self"]
     if spec.varkw or not names:

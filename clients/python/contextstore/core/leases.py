@@ -1,7 +1,7 @@
-"""The lease with which a worker shows that it is still answering a question.
+"""Leases: expiring locks that keep two workers of an app from answering the same question.
 
-It is renewed in the background. While the answer streams, each renewal is a long poll, which
-returns as soon as a client starts to read the answer or stops it.
+The worker renews its lease in the background. While the answer streams, each renewal is a long
+poll, so the worker learns at once when someone starts reading the answer or stops it.
 """
 
 from collections.abc import Callable
@@ -15,21 +15,24 @@ from contextstore.core.errors import ContextStoreError, Deleted, NotFound
 from contextstore.core.exchange import Signal, Spawn, Steps, Wait, logger
 
 LEASE_S = 12.0
-"""Time without a renewal after which the node assumes that the worker has died."""
+"""The seconds after which a worker's lock on answering a question expires unless it is renewed. The
+node then assumes that the worker has died."""
 RENEW_S = LEASE_S / 2
 RETRY_S = 1.0
-"""Minimum interval between two renewals if the lease's state has not changed."""
+"""Minimum seconds between two renewals of a worker's lock on a question, unless the last one
+brought news. It prevents a busy loop when long polls return at once."""
 
 _UNSUPPORTED = "route_not_found", "unprocessable"
-"""The error codes that mean that leases are not supported: by a node of 0.2, or before an upgrade
-is finalized."""
+"""The error codes with which a cluster shows that it cannot lock questions (leases) yet, because it
+runs 0.2 or has not finished upgrading."""
 
 
 class Lease:
-    """One worker's exclusive right to answer a question.
+    """An expiring lock that gives one worker the sole right to answer a question. It is renewed in
+    the background.
 
-    The worker gives it up after `idle_s` without a `touch`, so that a hung app does not block the
-    question for ever. `timeout_s` is that of the client's requests.
+    The lock is released if `touch` is not called for `idle_s` seconds, so that a hung app does not
+    block the question for ever. `timeout_s` is the client's request timeout.
     """
 
     def __init__(
@@ -42,23 +45,26 @@ class Lease:
     ) -> None:
         self.id = id
         self.seq = 0
-        """The seq of the question, or of the newest message that answers it."""
+        """The seq of the question that this worker is answering, or of the newest message of the
+        answer so far."""
         self.draft_seq = 0
         """The seq of this worker's unfinished answer as the node last reported it, or 0 if there is
         none."""
         self.is_followed = False
         self.is_stopped = False
         self.error: ContextStoreError | None = None
-        """The error that ended the lease, if the context was deleted or purged."""
+        """The error that a background renewal got because the context was deleted. It is raised to
+        the app when it next writes text."""
         self.on_change: Callable[[], None] = lambda: None
-        """Called from the background when the lease's state changes, for example when the answer is
-        stopped."""
+        """A callback that runs in the background when there is news about the answer being written:
+        it was stopped, it has readers, or this worker has lost its lock."""
         self._context, self._path = context, f"/leases/{id}"
         self._clock = context.exchange.nodes.clock
         self._claim = Claim(context, id)
         self._new_signal = new_signal
         self._keeper: Signal | None = None
-        """Wakes the renewal loop. None while the lease is not held."""
+        """The event that wakes the background loop which renews this lock. None while the lock is
+        not held."""
         # A long poll must return well before the client's own timeout.
         self._idle_s, self._wait_s = idle_s, min(RENEW_S, 0.6 * timeout_s)
         self._touched_at = self._renewed_at = 0.0
@@ -71,13 +77,15 @@ class Lease:
 
     @property
     def may_be_lost(self) -> bool:
-        """Whether the lease may have expired at the node, for example after the event loop was
-        blocked."""
+        """Whether this worker's lock on the question may have expired, for example because a
+        blocked event loop delayed its renewal."""
         return not self.is_held or self._has_lapsed or self._clock() > self._renewed_at + LEASE_S
 
     def acquire(self) -> Steps[bool]:
-        """Take the lease, or return False if another worker has the turn."""
+        """Try to take the lock on answering the question, and start renewing it. Returns False if
+        another worker holds it."""
         response = yield from self._send("POST", body={"seq": self.seq})
+        # There is no response if the cluster has no leases yet, so the fallback lock decides.
         if not (response["status"] != "lost" if response else (yield from self._claim.acquire())):
             return False
         self.is_stopped |= bool(response) and response["status"] == "stopped"
@@ -85,7 +93,8 @@ class Lease:
         return True
 
     def hold(self) -> Steps[None]:
-        """Begin to renew a lease that the node has just granted."""
+        """Start renewing in the background the lock on the question, which the node has just
+        granted."""
         self._touched_at = self._renewed_at = self._clock()
         self._has_lapsed = False
         if self._keeper is None:
@@ -93,19 +102,20 @@ class Lease:
             yield Spawn(self._keep(self._keeper))
 
     def touch(self) -> None:
-        """Note that the app is still at work."""
+        """Record that the app is still working on the answer, so that its lock on the question is
+        not released as idle."""
         self._touched_at = self._clock()
 
     def listen(self, is_listening: bool) -> None:
-        """Turn long polling on or off. It reports live readers and stop requests at once, but
-        occupies a connection."""
+        """Choose whether the lock is renewed by long polling. With long polling, the worker learns
+        at once when someone reads or stops the answer, but it occupies a connection."""
         was_listening, self._is_listening = self._is_listening, is_listening
         if is_listening and not was_listening and (keeper := self._keeper):
             keeper.set()
 
     def release(self, ending: Ending | None = None) -> Steps[None]:
-        """Release the lease, so that another worker can answer. The node records `ending` unless
-        the answer has already ended."""
+        """Release the lock on the question, so that another worker can answer. If the answer is
+        unfinished, the node stores `ending`, such as `failed`, as the reason."""
         if self.is_held:
             self.drop()
             with suppress(NotFound, Deleted):
@@ -113,7 +123,7 @@ class Lease:
                 yield from self._claim.release()
 
     def drop(self) -> None:
-        """Stop renewing the lease, without notifying the node."""
+        """Stop renewing the lock on the question, without notifying the node."""
         keeper, self._keeper = self._keeper, None
         if keeper is not None:
             keeper.set()
@@ -141,8 +151,9 @@ class Lease:
                     self.on_change()
 
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
-        """Renew the lease, and let the node wait up to `wait_s` for a change. Returns whether the
-        lease's state has changed."""
+        """Renew the lock on the question, and return whether there is news, such as a stop request
+        or a new reader. The node may hold the request for up to `wait_s` seconds until there is
+        some."""
         known = {"followed": self.is_followed, "draft_seq": self.draft_seq}
         asked_at = self._clock()
         self._has_lapsed = self.may_be_lost
@@ -167,8 +178,9 @@ class Lease:
         return True
 
     def _send(self, method: str, **options: Any) -> Steps[Any]:
-        """Send a lease request and return its JSON. Returns None if the response is empty, or if
-        the cluster does not support leases yet."""
+        """Send a request that acquires, renews or releases the lock, and return the response's
+        JSON. Returns None if the response is empty, or if the cluster is too old to have such
+        locks."""
         try:
             response = yield from self._context.send(method, self._path, **options)
         except ContextStoreError as error:

@@ -1,4 +1,4 @@
-"""Lists of contexts."""
+"""Fetches pages of the list of contexts, and parses each context's description."""
 
 import json
 from collections.abc import Mapping
@@ -37,5 +37,6 @@ def list_page(
 
 
 def parse_info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
-    """Parse a context from a response, and remove the store's prefix from its id."""
+    """Parse a context's description from a response, and remove the tenant's `prefix` from its
+    id."""
     return parse_response(ContextInfo, {**body, "id": body["id"].removeprefix(prefix)})

@@ -11,7 +11,8 @@ from contextstore.core.windows import WindowCache
 URL = "http://127.0.0.1:4000"
 CONNECT_TIMEOUT_S = 5.0
 STREAM_TIMEOUT_S = 40.0
-"""Time without a byte after which a stream is opened again. Nodes send a heartbeat after 15 s."""
+"""The seconds of silence after which a stream counts as dead and is reopened. A healthy stream gets
+a heartbeat every 15 s."""
 VERSION = "0.2.0"
 
 Timeout: TypeAlias = tuple[float, float, float, float]

@@ -1,4 +1,5 @@
-"""The keyword arguments of the calls that return a window, for their overloads by format."""
+"""`TypedDict`s for the keyword arguments of `window` and `step`. Those methods have a typing
+overload for each SDK format, and these types save repeating the arguments in each."""
 
 from typing import TypedDict
 

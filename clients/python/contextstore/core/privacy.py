@@ -12,8 +12,8 @@ from contextstore.core.responses import parse_response
 
 @dataclass(frozen=True)
 class Receipt:
-    """The result of erasing a user, or of a dry run. After a retry it may omit what the failed
-    attempt erased, but the audit trail is complete."""
+    """The result of erasing a user's contexts, or of a dry run. If a request had to be retried,
+    contexts that the first attempt erased may be missing here; the audit trail has them all."""
 
     dry_run: bool
     contexts: int
@@ -22,13 +22,14 @@ class Receipt:
     request_ids: list[str]
     """The ids of the erasure's requests, for looking up its events in the audit trail."""
     kept_profiles: list[str]
-    """The ids of profiles that stay, because contexts outside the prefix also use them. If one is
-    the user's own, the erasure is not complete: erase the user by that profile's metadata."""
+    """The ids of the profiles (remembered facts about a user) that were not erased, because
+    contexts outside the given id prefix also use them. If one belongs to this user, finish by
+    erasing by metadata, as in `erase(metadata={"user": "42"})`."""
 
 
 @dataclass(frozen=True)
 class AuditEvent:
-    """An erasure or an administrative call."""
+    """An entry in the audit trail, which records an erasure or an administrative call."""
 
     at: str
     """The time of the event, in RFC 3339 and UTC."""
@@ -43,16 +44,17 @@ class AuditEvent:
     key_name: str | None = None
     request_id: str | None = None
     subject: str | None = None
-    """The first half of the SHA-256 of the context's id, or of the filter that selected a user's
-    contexts."""
+    """A hash that identifies the affected data without revealing it: the first half of the SHA-256
+    of the context id, or of the filter that selected a user's contexts."""
     target: str | None = None
     seq: int | None = None
     count: int | None = None
 
 
 def check_selector(prefix: str, metadata: Mapping[str, Any] | None) -> None:
-    """Raise `ValueError` if the filter for a user's contexts is empty or has an invalid value. The
-    server cannot detect an empty filter, because the client adds the store's prefix."""
+    """Raise `ValueError` if the filter that selects a user's contexts for erasure or export has an
+    invalid value, or is empty and so would match every context."""
+    # The server cannot catch this, because the client adds the tenant's prefix to the filter.
     if not prefix and not metadata:
         raise ValueError("Give a prefix or metadata; without either, all contexts would match.")
     for name, value in (metadata or {}).items():
@@ -112,7 +114,8 @@ class Export:
         return Send("GET", url, self._exchange.headers, None)
 
     def contexts(self, chunk: bytes) -> Iterator[dict[str, Any]]:
-        """Yield each context that this chunk completes, unless it was already delivered."""
+        """Parse the next chunk of a JSON Lines export, and yield each context whose line is now
+        complete. Contexts that were delivered before a reconnect are skipped."""
         *ends, rest = chunk.split(b"\n")
         for end in ends:
             context, self._line = json.loads(self._line + end), bytearray()

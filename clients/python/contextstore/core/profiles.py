@@ -1,4 +1,5 @@
-"""A user's profile: the facts with which each new context of that user opens."""
+"""Reads and changes a user's profile: the remembered facts that the model sees at the start of each
+of that user's new chats."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -19,12 +20,13 @@ class ProfileEntry:
     inserted_at: str
     """When the entry was written, in RFC 3339 and UTC."""
     sources: list[tuple[str, int]]
-    """Where this entry, and any entries that it replaced, were written: pairs of a context id and
-    that context's last seq at the time."""
+    """The chats in which this fact, or an older fact that it replaced, was saved. Each is a context
+    id with the seq of that chat's newest message at the time."""
 
 
 class ProfileCalls:
-    """The calls on the profile of a user, who is named by metadata or by the id of a context."""
+    """Lists, adds and erases the facts remembered about one user. `user` is a metadata field such
+    as `{"user": "42"}`, or the id of one of the user's contexts."""
 
     def __init__(self, exchange: Exchange, prefix: str, user: Mapping[str, Any] | str) -> None:
         self._exchange, self._prefix = exchange, prefix

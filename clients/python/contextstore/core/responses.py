@@ -20,7 +20,7 @@ class Appended:
     """The result of an append."""
 
     seq: int
-    """The position of the last message in the history, from 1."""
+    """The position of the last appended message in the history, counted from 1."""
     version: int
     """The version of the window after the append."""
     token_estimate: int
@@ -28,9 +28,9 @@ class Appended:
     first_seq: int = 0
     """The position of the first message of a batch."""
     recall: dict[str, Any] | None = None
-    """The result of recalling earlier messages for this question, if recall was on: the quoted
-    `seqs` and their `tokens`, or why it was `skipped`. With an embedding model it also has
-    `embeddings`, as in `SearchResults`."""
+    """Which old messages the store brought back into the window because they match the appended
+    question. It has their `seqs` and `tokens`, or the reason why the search was `skipped`. With an
+    embedding model, `embeddings` has the status of semantic search. None if recall is off."""
 
     def __post_init__(self) -> None:
         if not self.first_seq:
@@ -44,17 +44,20 @@ class Erased:
     seq: int
     version: int
     forks: list[str]
-    """The ids of the context's forks that may still have a copy of the message."""
+    """The ids of the contexts that were forked from this one, and may still have a copy of the
+    erased message."""
     forks_complete: bool
-    """False if there may be more forks: list the contexts by the metadata field `forked_from`,
-    whose value begins with the store's prefix."""
+    """Whether `forks` lists every forked context that may still have the erased message. If not,
+    find the others by listing the contexts whose metadata field `forked_from` is this context's id,
+    including any tenant prefix."""
     also_erased: tuple[int, ...] = ()
-    """The seqs of the results of history tools that quoted the message, and are erased with it."""
+    """The seqs of the tool results that were erased too because they quoted the message, such as
+    results of `search_history`."""
 
 
 @dataclass(frozen=True)
 class File:
-    """A file of a message."""
+    """A downloaded file that is attached to a message, such as an image."""
 
     content: bytes = dataclasses.field(repr=False)
     media_type: str
@@ -76,26 +79,27 @@ class ContextInfo:
     """The policy's `strategy` and `config`, and `ref` if it is a named policy."""
     metadata: dict[str, Any]
     version: int
-    """Counts the changes of the window."""
+    """The window's version, a number that increases whenever the window changes."""
     last_seq: int
     """The seq of the newest message, or 0 if there is none."""
     head_seq: int
-    """The last message of the active branch."""
+    """The seq of the message at which the chat currently ends. It is below `last_seq` if the user
+    has switched back to an earlier branch, such as the version before an edit."""
     used_tokens: int
     """The size of the window in tokens."""
     created_at: str
     updated_at: str
     instructions: Any = None
-    """The system prompt set on the context itself, not one from its policy. Lists of contexts omit
-    it and `tools`."""
+    """The system prompt set on the context itself, not one inherited from its policy. It is None in
+    the results of `list`; call `info` to get it."""
     tools: Any = None
     usage: dict[str, dict[str, int]] = dataclasses.field(default_factory=dict)
     """The providers' token counts for the messages of all branches, by model. `input_tokens`
     includes `cache_read_tokens` and `cache_write_tokens`, and `output_tokens` includes
     `reasoning_tokens`."""
     last_message_at: str | None = None
-    """The time of the newest message, or None if there is none. A rename or a compaction does not
-    change it."""
+    """The time of the newest message, or None if there is none. Changes to the metadata or the
+    window do not affect it."""
     preview: str | None = None
     """The start of the first user message with text, for a chat without a title."""
     retention: str | None = None
@@ -103,10 +107,11 @@ class ContextInfo:
     expires_at: str | None = None
     """The time at which the context will be purged, unless it is written to before then."""
     cleared_seq: int = 0
-    """The last message that `clear` has hidden; 0 if there is none."""
+    """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
     withheld_seq: int = 0
-    """Messages up to this seq are not quoted in the user's other chats, because a fact from them
-    was forgotten or replaced."""
+    """Messages up to this seq are never quoted in the user's other chats. This is set when a
+    remembered fact from this chat is forgotten or corrected, so that the old fact does not
+    return."""
 
 
 @dataclass(frozen=True)
@@ -142,25 +147,27 @@ class Page:
 
     messages: list[dict[str, Any]]
     last_seq: int
-    """The newest message of the context."""
+    """The seq of the context's newest message, which need not be on this page."""
     previous: int | None
-    """`before_seq` of the page with older messages; None if there are none."""
+    """The value to pass as `before_seq` to get older messages; None if there are none."""
     next: int | None
-    """`after_seq` of the page with newer messages; None if there are none."""
+    """The value to pass as `after_seq` to get newer messages; None if there are none."""
     seqs: list[int] = dataclasses.field(default_factory=list)
-    """The seq of each of `messages`. In the format of another SDK, a stored message may become
-    several with the same seq, and several may become one with the seq of the first."""
+    """The seq of each item in `messages`. Converting to an SDK's format can split a stored message,
+    whose seq then repeats, or merge several, which then have the first one's seq."""
     metadata: dict[int, dict[str, Any]] = dataclasses.field(default_factory=dict)
     """By seq, the metadata of the messages that have any."""
     head_seq: int = 0
-    """The last message of the active branch."""
+    """The seq of the message at which the chat currently ends. It is below `last_seq` if the user
+    has switched back to an earlier branch, such as the version before an edit."""
     siblings: dict[int, list[int]] = dataclasses.field(default_factory=dict)
     """Maps the seq of each edited or regenerated message to the seqs of all its alternatives,
     oldest first. `{5: [3, 5, 9]}` means that message 5 is the second of three."""
     erased: list[int] = dataclasses.field(default_factory=list)
-    """The seqs of the erased messages. In an SDK's format, `messages` omits them."""
+    """The seqs of this page's permanently erased messages. If the page was read in an SDK's format,
+    they are missing from `messages`."""
     hidden: list[int] = dataclasses.field(default_factory=list)
-    """The seqs of the messages that are hidden from the model, or cleared."""
+    """The seqs of this page's messages that `hide` or `clear` has hidden from the model."""
 
 
 @dataclass(frozen=True)
@@ -170,19 +177,19 @@ class PolicyPreview:
     (compactions), and `stable_share` (the share of tokens that a prompt cache would hold)."""
 
     from_seq: int
-    """The first message that was replayed."""
+    """The seq of the first message that the preview replayed under the new settings."""
     last_seq: int
     before: dict[str, Any]
     after: dict[str, Any]
 
 
 def parse_page(body: Mapping[str, Any]) -> Page:
-    """Parse a page of history. In the format `parts`, seqs and metadata are collected from the
-    messages themselves."""
+    """Convert the server's response for a page of messages to a `Page`."""
     body = {**body, "siblings": {int(seq): each for seq, each in body["siblings"].items()}}
     if "seqs" in body:
         metadata = {int(seq): each for seq, each in body["metadata"].items()}
         return parse_response(Page, {**body, "metadata": metadata})
+    # The format `parts` has no separate lists, because each message carries these fields.
     seqs = [each["seq"] for each in body["messages"]]
     metadata = {each["seq"]: each["metadata"] for each in body["messages"] if each.get("metadata")}
     for flag in ("erased", "hidden"):
@@ -207,7 +214,8 @@ class Window(Generic[Request_co]):
 
     def __init__(self, body: dict[str, Any], appended: Appended | None = None) -> None:
         self.body = body
-        """The whole window as the HTTP API has it."""
+        """The window's complete JSON from the HTTP API, including fields that have no attribute
+        here."""
         self.appended = appended
         """The result of the append, if `step` returned the window."""
         names = ("system", "instructions", "messages", "input", "tools", "toolConfig")
@@ -226,15 +234,18 @@ class Window(Generic[Request_co]):
 
     @property
     def request(self) -> Request_co:
-        """The arguments of the SDK's call, with the type that `contextstore.formats` has for it.
+        """The keyword arguments to pass to the model's SDK, as in `create(model=…,
+        **window.request)`.
 
-        It has `messages` (openai, anthropic, bedrock, langchain), `input` (openai-responses) or
-        `contents` (gemini), and the instructions and tools where the SDK takes them."""
+        They contain the system prompt, the tools and the messages. The messages are in `messages`,
+        or in `input` for `openai-responses` and `contents` for `gemini`.
+        """
         return cast(Request_co, self._arguments)
 
     @property
     def messages(self) -> list[dict[str, Any]]:
-        """The messages, whatever the SDK calls them."""
+        """The window's messages, whether the SDK's request calls them `messages`, `input` or
+        `contents`."""
         body = self.body
         found: list[dict[str, Any]] = (
             body.get("messages") or body.get("input") or body.get("contents") or []
@@ -243,7 +254,8 @@ class Window(Generic[Request_co]):
 
     @property
     def version(self) -> int:
-        """Counts the changes of the window. Use it as `if_version`."""
+        """A number that increases whenever the window changes. Pass it as `if_version` to make a
+        write fail if the window has changed since."""
         return int(self.body["version"])
 
     @property
@@ -258,17 +270,20 @@ class Window(Generic[Request_co]):
 
     @property
     def over_budget(self) -> bool:
-        """Whether the messages that must stay are larger than the budget."""
+        """Whether the window exceeds its token budget, because the messages that cannot be dropped,
+        such as pinned ones, are too large."""
         return bool(self.body["over_budget"])
 
     @property
     def needs_compaction(self) -> bool:
-        """Whether it is time to write a summary, with the policy `manual`."""
+        """Whether the window is so full that your app should replace old messages by a summary with
+        `compact`. This is for the policy `manual`."""
         return bool(self.body["needs_compaction"])
 
     @property
     def waits_for(self) -> list[str]:
-        """The tool calls at the end that have no result yet. Append their results first."""
+        """The ids of the tool calls at the end of the window that have no result yet. Append their
+        results before you call the model."""
         return list(self.body.get("waits_for", ()))
 
     @property
@@ -284,15 +299,16 @@ class Window(Generic[Request_co]):
 
     @property
     def explanation(self) -> list[dict[str, Any]]:
-        """What happened to each message, if the window was read with `explain`. Each range has
-        `from_seq`, `to_seq` and `state`, and most have the `version` and `reason` of the
-        compaction."""
+        """Which messages the window kept, changed or dropped, if it was read with `explain=True`.
+        Each entry gives the `state` of the messages `from_seq` to `to_seq`. Most also give the
+        `reason`, and the window `version` at which it happened."""
         return list(self.body.get("explanation", ()))
 
     @property
     def omitted(self) -> list[dict[str, Any]]:
-        """All that is left out, changed or added for the model: `seq`, `part`, a `code` for
-        programs, such as "media_unsupported", and `why` for people."""
+        """The differences between the stored chat and what the model gets, such as a file that the
+        format does not support. Each has the message's `seq`, the index of its `part`, a `code`
+        such as "media_unsupported", and a readable `why`."""
         return list(self.body.get("omitted", ()))
 
     @property

@@ -1,4 +1,4 @@
-"""Searches in one context and in many."""
+"""Builds the requests that search the messages of one context or many, and parses their results."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -11,26 +11,27 @@ from contextstore.core.exchange import Exchange, Request, Steps
 from contextstore.core.responses import parse_response
 
 TEXT_CHARS_MAX = 4_000
-"""Maximum length of a search text. A longer text loses its middle, which a node would ignore
-anyway, so that it fits in a URL."""
+"""Maximum length of a search query, so that it fits in a URL. A longer query has its middle cut
+out, which the node would ignore anyway."""
 
 
 @dataclass(frozen=True)
 class SearchResult:
-    """A message that matches. `role`, `snippet` and `inserted_at` are None if only the archive has
-    the message, and it cannot be read now."""
+    """A message that a search has found. `role`, `snippet` and `inserted_at` are None if the
+    message is stored only in the Postgres archive, and that is unavailable."""
 
     context_id: str
     seq: int
     """The seq of the matching message. It is 0, with the role `title`, if the context's title
     matches."""
     score: float
-    """Higher is better. Scores of different searches cannot be compared."""
+    """How well the message matches the query; higher is better. Scores of different searches cannot
+    be compared."""
     role: str | None
     snippet: str | None
     """The passage with the matches, as plain text. Escape it for HTML."""
     highlights: list[tuple[int, int]]
-    """The matches: each is `snippet[start:end]`."""
+    """The positions of the matching words in `snippet`, as `(start, end)` pairs for slicing."""
     inserted_at: str | None
     """When the message was written, in RFC 3339 and UTC."""
 

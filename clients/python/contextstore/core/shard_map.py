@@ -1,7 +1,9 @@
-"""Which node of a cluster leads a context, and where this client reaches it.
+"""Tracks which node leads each shard and at which URL, so that the client can send requests
+straight to a context's leader.
 
-A node gets requests only if it has recently responded at that URL with the id that the cluster has
-for it. The first such request, the probe, has no API key. `Exchange` sends all requests.
+A URL that a node advertises may reach some other host from the client's network. So the client
+first probes it without the API key, and uses it only while its responses carry the expected node
+id.
 """
 
 import json
@@ -13,13 +15,14 @@ from hashlib import blake2b
 
 NODE_ID = "X-Context-Node-Id"
 DETOURS_MAX = 8
-"""The number of requests that must miss their shard's leader before the client fetches the shard
-map. Short-lived clients therefore never fetch it."""
+"""The client asks the cluster for its shard leaders after this many requests that were not sent
+straight to a leader. Waiting saves short-lived clients that lookup."""
 VERIFIED_S = 60.0
-"""Time after a node's last response for which it gets requests without another probe."""
+"""The seconds after a node's last response for which the client trusts that its URL still belongs
+to that node. After that, it checks again before sending its API key there."""
 REFRESH_S, RETRY_S, RETRY_MAX_S = 1.0, 10.0, 600.0
-"""Minimum time until the shard map is refreshed again: after a success, after a partial failure,
-and the longest backoff if no node was ever reached."""
+"""The minimum seconds between two lookups of the shard leaders: `REFRESH_S` if all nodes were
+reachable, `RETRY_S` if some were not, and up to `RETRY_MAX_S` if none has ever been."""
 
 _ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
 
@@ -36,7 +39,8 @@ class ShardMap:
 
     def __init__(self, given_urls: Sequence[str], clock: Callable[[], float]) -> None:
         self.has_reached = False
-        """Whether any probe has ever succeeded."""
+        """Whether the client has ever reached an individual node of the cluster directly, which may
+        be impossible from behind a load balancer."""
         self._given_urls = given_urls
         self._clock = clock
         self._leaders: list[str] = []
@@ -44,8 +48,8 @@ class ShardMap:
         self._advertised: dict[str, str] = {}
         """The URL that each node advertises, by node id."""
         self._verified: dict[str, tuple[Node, float]] = {}
-        """Each node that has confirmed its identity, with the time of its last response, by node
-        id."""
+        """The nodes that the client can reach directly, each with the time of its last response, by
+        node id."""
         self._detours = 0
         self._pause_s = REFRESH_S
         self._refresh_at = 0.0
@@ -53,18 +57,20 @@ class ShardMap:
     # --- requests -----------------------------------------------------------------------------
 
     def leader(self, context_id: str) -> Node | None:
-        """Return the leader of a context, if it is known and verified."""
+        """Return the node that leads the context's shard, or None if it is unknown or the client
+        has not recently reached it."""
         if not context_id or not (leaders := self._leaders):
             return None
         return self._node(leaders[shard_for(context_id, len(leaders))])
 
     def any_node(self) -> Node | None:
-        """Return a random node that has recently confirmed its identity, or None."""
+        """Return a random node that the client has recently reached directly, or None."""
         nodes = [node for id in self._advertised if (node := self._node(id))]
         return random.choice(nodes) if nodes else None
 
     def confirm(self, node: Node, headers: Mapping[str, str]) -> bool:
-        """Whether a response with these headers is from `node`. If not, it must be probed again."""
+        """Return whether a response really came from `node`, according to its node id header. If
+        not, the client stops using that node's URL until it has been checked again."""
         if headers.get(NODE_ID) == node.id:
             self._verified[node.id] = (node, self._clock())
             return True
@@ -72,8 +78,9 @@ class ShardMap:
         return False
 
     def note(self, headers: Mapping[str, str], *, is_direct: bool) -> None:
-        """Count a request if it did not go directly to its shard's leader. `headers` are the
-        response's, or empty if there was none."""
+        """Count a request that did not go straight to its shard's leader. Enough of these trigger a
+        new lookup of the leaders. `headers` are those of the response, or empty if there was
+        none."""
         is_led = is_direct and headers.get("X-Context-Leader") == headers.get("X-Context-Node", "")
         if not is_led and (self._leaders or NODE_ID in headers):  # A single node has no id.
             self._detours += 1
@@ -91,8 +98,9 @@ class ShardMap:
     # --- a refresh ----------------------------------------------------------------------------
 
     def begin_refresh(self) -> bool:
-        """Start a refresh of the map if one is due. If this returns True, call `read`, probe the
-        `candidates`, and call `end_refresh`."""
+        """Return whether it is time to look up the shard leaders again. If so, the caller must pass
+        the cluster's response to `read`, probe the URLs from `candidates`, and then call
+        `end_refresh`."""
         if self._detours < DETOURS_MAX or self._clock() < self._refresh_at:
             return False
         self._detours = 0
@@ -111,7 +119,8 @@ class ShardMap:
         return id in self._advertised
 
     def candidates(self) -> list[str]:
-        """Return the URLs to probe for nodes that are not verified yet."""
+        """Return the URLs at which to look for the cluster's nodes that the client has not recently
+        reached."""
         needs_tls = any(url.lower().startswith("https:") for url in self._given_urls)
         missing = [url for id, url in self._advertised.items() if not self._node(id)]
         urls = [url for url in missing if _ORIGIN.fullmatch(url)]

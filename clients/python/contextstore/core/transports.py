@@ -1,4 +1,5 @@
-"""Sends the requests of a client with an HTTP library: httpx2, or that of the app's own client."""
+"""Adapters that send the client's requests with an HTTP library. The default is httpx2, but an app
+can supply its own httpx, httpx2 or aiohttp client."""
 
 import asyncio
 import os
@@ -67,7 +68,7 @@ def transport(http: HttpClient | None) -> "HttpxTransport":
 
 
 class AsyncHttpxTransport:
-    """The `AsyncTransport` for httpx and httpx2, which have the same calls but their own errors."""
+    """Sends requests with an `AsyncClient` of httpx or httpx2."""
 
     def __init__(self, http: object) -> None:
         self.error = _transport_error(http, httpx2.AsyncClient)
@@ -226,8 +227,8 @@ def _transport_error(http: object, kind: type) -> type[Exception]:
 
 
 def _without_headers(request: httpx2.Request) -> httpx2.Request:
-    """Remove all headers except `Host`, so that a probe cannot leak the credentials of the app's
-    HTTP client."""
+    """Remove all headers except `Host` from a request, so that no credentials are sent to a host
+    that is not yet known to be one of the cluster's nodes."""
     for name in set(request.headers) - {"host"}:
         del request.headers[name]
     return request

@@ -1,13 +1,12 @@
-"""One turn of a chat, safe to repeat: its question is stored once and answered once.
+"""Implements a turn, a question and its answer, so that both are stored once even if the app
+retries.
 
-The messages of a turn have the question's id in their metadata, as other questions may come in
-between. A regenerated answer is a turn of its own, with a name that the app gives it.
-
-The worker that answers holds the turn's lease, and the others wait for its answer. Each step has an
-idempotency key, so it is stored once even if two workers believe that they have the lease.
-
-A draft is the text that the model is still writing, saved as an open message. The next append takes
-its place. A draft is no step of the turn: after a failure, the next worker answers on a new branch.
+- The worker that answers holds a lock on the question (a lease), and other workers wait for its
+  answer. Each append also has an idempotency key, in case two workers believe they hold the lock.
+- Each message of the answer has the question's id in its metadata, because other questions may
+  arrive in between. A regenerated answer counts as a separate turn, with an id from the app.
+- Text that is still streaming is saved as a draft, which the next append replaces. If the worker
+  fails, the next worker leaves the draft behind and answers on a new branch of the chat.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -36,12 +35,14 @@ from contextstore.core.responses import Appended, Window
 T = TypeVar("T")
 Written = TypeVar("Written", bound=Appended | Window)
 POLL_INTERVAL_S = 0.5
-"""Time between two polls for the answer of another worker."""
+"""The seconds between two checks for the answer, while another worker of the app is answering the
+same question."""
 PAGE = 200
 MARK = "turn"
 """The field of a message's metadata with the id of the question that it answers."""
 DRAFT = "incomplete"
-"""The metadata field that marks an answer as incomplete. It stays if the answer is interrupted."""
+"""The metadata field that marks an answer that was saved while it streamed. The finished answer
+lacks the field, and an interrupted one keeps it."""
 TAKEN = "Another worker has continued this turn. Begin it again to get the answer."
 
 
@@ -61,8 +62,8 @@ class TurnCalls:
         new_signal: Callable[[], Signal],
         timeout_s: float,
     ) -> None:
-        """Validate the arguments of `Context.turn`, which describes them. No request is sent until
-        `begin`."""
+        """Prepare to answer a question, and validate the arguments, which `Context.turn` documents.
+        No request is sent until `begin`."""
         self._question: JsonObject | MessageName = question
         if regenerate is None or not isinstance(question, int | str):
             (self._question,) = extract_messages([question])
@@ -73,50 +74,62 @@ class TurnCalls:
         self.answer: str | None = None
         """The text of the answer; None while there is none."""
         self.ending: Ending | None = None
-        """How the answer has ended, if that is known."""
+        """How the answer ended, such as `completed`, `stopped` or `failed`. None if that is not
+        known yet."""
         self.messages: list[dict[str, Any]] = []
-        """The stored messages that follow the question in this turn."""
+        """The messages stored so far in answer to the question, including tool calls and their
+        results."""
         self._context = context
         self._options = {"replaces": replaces, "recall": recall}
         self._regenerate = regenerate
         self._id = ""
-        """The turn's id, which `begin` derives from the question's id."""
+        """The id that marks messages as answers to this question: the question's id, plus the app's
+        `regenerate` id if there is one. Empty until `begin`."""
         self._new_signal = new_signal
         self._new_lease = partial(
             Lease, context, new_signal=new_signal, idle_s=answer_s, timeout_s=timeout_s
         )
         self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
-        """The write in progress. If its caller is cancelled, the write is repeated to learn its
-        outcome."""
+        """A function that repeats the write in progress. If the app's task is cancelled
+        mid-request, the cleanup calls it to learn whether the write took effect."""
         self._newest: dict[str, Any] = {}
-        """The newest message of the turn, at first the question."""
+        """The last complete message stored in answer to the question, or the question itself if
+        there is none yet."""
         self._read_seq = 0
-        """The last message of the context that was read."""
+        """The seq up to which the chat has been read in search of the answer. The next poll
+        continues after it."""
         self._erased: set[int] = set()
-        """The seqs of the erased messages seen so far. They have no metadata that would link them
-        to a turn."""
+        """The seqs of the erased messages seen so far, to detect that the question or its answer
+        was erased. Only the seq can show this, because erasing also removes the metadata."""
         self._is_hidden = False
-        """Whether the question was hidden or cleared when the turn began."""
+        """Whether the question was hidden from the model when it was first read. Such a question
+        cannot be answered."""
         self._must_switch = regenerate is not None
-        """Whether the turn's branch must be made active before answering, because another branch
-        may be active."""
+        """Whether the chat must be switched to the branch that ends with this question, or its
+        answer so far, before the model is called. That is needed to regenerate an answer, or if an
+        edit has created another branch."""
         self._draft: Draft | None = None
-        """The text that this worker has written since its last append."""
+        """The answer that is being streamed through `write` and saved in the background. None if no
+        text has arrived since the last append."""
         self._window: Window | None = None
-        """The window that was passed to `write` before any text arrived."""
+        """The window that the model is answering, kept until the first text arrives and can be
+        saved with that window's version."""
         self._finish_reason: object = None
         self._stored_draft: JsonObject | None = None
-        """An incomplete answer that the last poll found after the turn's newest message."""
+        """A partial answer to the question that was found in the store, for example from a worker
+        that died. None if there is none."""
         self._has_moved_on = False
-        """Whether the chat has continued with a later question after the incomplete answer."""
+        """Whether further messages follow an interrupted answer to this question. If so, the answer
+        is not written again, because that would cut those messages off."""
 
     @property
     def _name(self) -> str:
         return "turn-" + sha256(self._id.encode()).hexdigest()[:24]
 
     def begin(self) -> Steps[None]:
-        """Store the question, and wait while another worker answers it."""
+        """Store the question, and take the lock for answering it. If another worker has the lock,
+        wait until it has answered or given up."""
         seq = yield from self._load_question()
         yield from self._check_answerable(seq)
         while self.answer is None and not self._lease.is_held:
@@ -136,7 +149,8 @@ class TurnCalls:
             yield from self._context.switch_branch(head=self._newest["seq"])
 
     def _load_question(self) -> Steps[int]:
-        """Store or find the question, read the messages after it, and return its seq."""
+        """Store the question, or look it up if only its seq or id was given. Then load any answer
+        that it already has, and return the question's seq."""
         if isinstance(self._question, dict):
             self._set_id(self._question["id"])
             seq = yield from self._write(self._ask)
@@ -148,7 +162,8 @@ class TurnCalls:
         return seq
 
     def _check_answerable(self, seq: int) -> Steps[None]:
-        """Release the lease and raise `Conflict` if an unanswered question is erased or hidden."""
+        """Raise `Conflict` if the question at `seq` has no answer and was erased or hidden from the
+        model. The lock on the question is released first."""
         if self.answer is None and (seq in self._erased or self._is_hidden):
             yield from self._lease.release()
             if seq in self._erased:
@@ -181,13 +196,15 @@ class TurnCalls:
             lease.listen(True)  # The user may stop a model that is still thinking.
 
     def append(self, messages: Sequence[Any], window: Window | None) -> Steps[None]:
-        """Append the next messages of the turn. Raises `TurnTaken` if another worker did."""
+        """Append the model's output or tool results in answer to the question. Raises `TurnTaken`
+        if another worker has continued the answer first."""
         yield from self._continue(messages, partial(self._context.append, window=window))
 
     def step(
         self, messages: Sequence[Any], read: WindowRead, window: Window | None
     ) -> Steps[Window]:
-        """Append the next messages of the turn, and return the new window."""
+        """Append the model's output or tool results in answer to the question, and return the new
+        window."""
         return self._continue(messages, partial(self._context.step, read=read, window=window))
 
     def finish(self) -> Steps[None]:
@@ -196,8 +213,8 @@ class TurnCalls:
             yield from self.append([{"role": "assistant", "content": draft.text}], draft.window)
 
     def leave(self, error: object = None) -> Steps[None]:
-        """Give up the turn, so that another worker can answer. `error` is the exception that
-        interrupted this worker, if any."""
+        """Stop working on the question: save any partial answer, and release the lock so that
+        another worker can answer. `error` is the exception that interrupted this worker, if any."""
         try:
             if not isinstance(error, Unavailable):  # Otherwise this would only wait again.
                 yield from self._leave(self._ending_after(error))
@@ -239,8 +256,9 @@ class TurnCalls:
         self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
     def _extras(self, response: JsonObject) -> dict[str, Any]:
-        """Return the options that make an append also acquire the lease and copy its result into
-        `response`. They use headers, because a node of 0.2 would reject an unknown field."""
+        """Return options that make an append also take the lock on the question and return the
+        stored messages, which saves two requests. The server's JSON is copied into `response`."""
+        # These are headers, because a node of 0.2 would reject an unknown field in the body.
         headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
         return {"headers": headers, "on_response": response.update}
 
@@ -278,8 +296,9 @@ class TurnCalls:
         return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
-        """Run an idempotent write. If it is cancelled, remember it so that `leave` can repeat
-        it."""
+        """Run an idempotent write, and return its result. If the app's task is cancelled meanwhile,
+        the write is remembered, so that the cleanup can repeat it and learn whether it took
+        effect."""
         self._interrupted = steps
         try:
             result = yield from steps()
@@ -328,9 +347,8 @@ class TurnCalls:
         return result
 
     def _reacquire_lease(self) -> Steps[None]:
-        """Acquire the lease again after it may have expired. Text that the node has marked as
-        abandoned stays on its own branch, so that the finished answer can still be stored whole.
-        Raises `TurnTaken` if another worker has taken over."""
+        """Take the lock on the question again after it may have expired, so that this worker can
+        still store its answer. Raises `TurnTaken` if another worker has taken over."""
         newest, draft = self._newest["seq"], self._draft
         is_acquired = yield from self._lease.acquire()
         yield from self._poll()
@@ -347,6 +365,8 @@ class TurnCalls:
             raise Stopped("The answer was stopped.")
         if self._has_moved_on:
             raise TurnTaken("This answer was marked as abandoned, and the chat has moved on.")
+        # The node has closed the partial answer, which can no longer be replaced. It stays on its
+        # own branch, and the whole answer is stored on a new one.
         yield from self._context.switch_branch(head=newest)
         if draft is not None:
             draft.ending = "abandoned"
@@ -359,8 +379,8 @@ class TurnCalls:
             self._lease.drop()
 
     def _poll(self, page: JsonObject | None = None) -> Steps[None]:
-        """Read the messages since the last poll, and update the turn's state. `page` is the first
-        page, if the caller already has it."""
+        """Fetch the chat's messages since the last poll, and collect those that answer this
+        question. `page` is the first page of them, if an append has already returned it."""
         # A draft changes in place, so it must be read again.
         if self._stored_draft:
             self._read_seq = self._stored_draft["seq"] - 1
@@ -386,7 +406,8 @@ class TurnCalls:
         self._lease.seq = self._newest["seq"]
 
     def _note(self, message: JsonObject) -> None:
-        """Update the turn's state with the next message of the context."""
+        """Process one newly read message of the chat: record it if it is a complete or partial
+        answer to this question, or note that the chat has continued past a partial answer."""
         metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
         is_own = metadata.get(MARK) == self._id
         if is_own and not metadata.get(DRAFT):
@@ -409,8 +430,8 @@ def _is_empty_answer(message: JsonObject) -> bool:
 
 
 def _question_of(context: ContextCalls, name: MessageName) -> Steps[JsonObject]:
-    """Return the message `name` if it is a question, or else the question that it answers. Raises
-    `NotFound`."""
+    """Look up a message by its seq or id (`name`). Return it if it is a user's question, and
+    otherwise return the question that it answers. Raises `NotFound`."""
     message = yield from context.message(name, "reference")
     if not _is_question(message) and isinstance(turn_id := message["metadata"].get(MARK), str):
         with suppress(NotFound):  # Other questions may stand between the two.
@@ -439,7 +460,8 @@ def _as_revision(messages: list[JsonObject], id: str) -> list[JsonObject]:
 
 
 def answer_in(messages: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the text that the model wrote after its last tool call. None if it has more to say."""
+    """Return the final answer in `messages`: the text that the model wrote after its last tool
+    call. Returns None if there is none yet, so that the model must be called again."""
     texts: list[str] | None = None
     is_paused = False  # Claude's `pause_turn` ends with a tool that Anthropic runs.
     for message in messages:

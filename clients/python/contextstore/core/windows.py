@@ -22,17 +22,20 @@ _CONTAINER_BYTES = 350
 """The estimated memory overhead of one dictionary or list and its values, without their text."""
 
 Key = tuple[Any, ...]
-"""A cache key: the context's path, followed by the options of the read."""
+"""The key of a cached window: the context's URL path, followed by options such as the format and
+the model."""
 
 
 class Held(NamedTuple):
-    """A cached window. It is immutable, so that concurrent calls can each apply a patch to it."""
+    """A window in the client's cache. The node sends only the changes since this window. It is
+    never modified, so concurrent calls can each build on it."""
 
     base: str
     members: Mapping[str, Any]
     text_bytes: Mapping[str, list[int]]
-    """The size of each element of each field of the window. A field that is not a list counts as
-    one element."""
+    """The estimated sizes of the cached window's contents, by field: one number for each item of a
+    list such as `messages`, or a single number otherwise. They save measuring unchanged messages
+    again."""
     size_bytes: int
 
 
@@ -53,19 +56,21 @@ class WindowCache:
         _caches.add(self)
 
     def get(self, key: Key) -> Held | None:
-        """Return the cached window, against which the node can send a patch. Returns an empty
-        window on a miss, and None if the cache is off."""
+        """Return the cached window for `key`, so that the node needs to send only what has changed.
+        Returns an empty window on a miss, and None if the cache is off."""
         return (self._windows.get(key) or _NOTHING) if self._bytes_max else None
 
     def complete(self, key: Key, held: Held | None, patch: dict[str, Any]) -> dict[str, Any]:
-        """Apply the node's patch to the cached window `held`, cache the result, and return a copy
-        that the caller may change."""
+        """Build the full window from the cached window `held` and the changes that the node has
+        sent (`patch`). Caches the result, and returns a copy that the caller may modify."""
         if held is None or "base" not in patch:
             return patch
         base, keep = patch.pop("base"), patch.pop("keep")
         # Segments are not cached, because every patch has them all and they can be numerous.
         window = {"segments": patch.pop("segments")} if "segments" in patch else {}
         members, text_bytes = patch, {name: _text_bytes(value) for name, value in patch.items()}
+        # `keep` says what is unchanged: True for a whole field, or the number of items at the start
+        # of a list.
         for name, count in keep.items():
             if count is True:
                 members[name], text_bytes[name] = held.members[name], held.text_bytes[name]
@@ -79,7 +84,7 @@ class WindowCache:
         return window
 
     def forget(self, path: str) -> None:
-        """Drop the windows of a context."""
+        """Remove from the cache all windows of the context at the URL path `path`."""
         with self._lock:
             for key in [key for key in self._windows if key[0] == path]:
                 self._drop(key)

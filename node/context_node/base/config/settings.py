@@ -1,12 +1,12 @@
 # ruff: noqa: RUF009 -- the rows of the table are calls of setting(), made once
-"""The table of all settings of a node: name, type, default, unit, range and description.
+"""Declares all settings of a node, each with its type, default, unit, range and description.
 
-`Settings` has them all. The settings of one part of the node are a class of their own, such as
-`HttpLimits`, and that part gets only this class. A field without `setting()` is a constant that
-only tests change; in a real process, with the hidden option `--constant`.
+`Settings` is the top-level class. Related settings are grouped in smaller classes, such as
+`HttpLimits`, so that each component receives only what it needs.
 
-`load_settings` returns an immutable `Settings` whose values are in range and consistent
-(`problems`). The page docs/reference/settings.md is generated from the table.
+Users can configure the fields that are declared with `setting()`, and docs/reference/settings.md is
+generated from those fields. All other fields are constants, which only tests override (on the
+command line, with the hidden option `--constant`).
 """
 
 import ipaddress
@@ -39,7 +39,7 @@ TOKENIZERS = (
     *("o200k_base", "cl100k_base", "mistral", "deepseek", "qwen", "qwen3.5", "gemma3"),
     *("claude-3-estimate", "claude-4.7-estimate", "other-estimate"),
 )
-"""The tokenizers of `context_windows.tokens`."""
+"""The tokenizer names that the setting `default_tokenizer` accepts."""
 
 
 # fmt: off
@@ -107,7 +107,8 @@ class ClusterOptions:
         "placed on different machines if possible",
     )
     raft_tick_s: float = 0.1
-    """Duration of a Raft tick."""
+    """The seconds between two ticks of Raft's clock. Election timeouts and heartbeats are counted
+    in ticks."""
     election_ticks: int = setting(
         10, group=CLUSTER, unit="ticks", low=4, high=100,
         reason="minimum time without a leader before an election, in ticks of 0.1 s; the actual "
@@ -141,7 +142,8 @@ class ClusterOptions:
 
 @dataclass(frozen=True, slots=True)
 class AdmissionLimits:
-    """The limits at which requests wait, or are refused."""
+    """The limits that protect a node from overload: how much memory running requests may use, and
+    how long further requests may queue before they get 503."""
 
     queue_wait_s: float = setting(
         0.5, group=LIMITS, unit="s", low=0.01, high=60,
@@ -204,7 +206,7 @@ class HttpLimits:
         "the window on its own",
     )
     json_depth_max: int = 64
-    """Maximum nesting of a body. It is checked before decoding."""
+    """Maximum nesting depth of the objects and arrays in a JSON request body."""
     request_timeout_s: float = setting(
         30.0, group=LIMITS, unit="s", low=0.1, high=600,
         reason="time after which a request fails with 503; a write may still succeed, so retry it "
@@ -220,7 +222,7 @@ class HttpLimits:
     header_timeout_s: float = 20.0
     """Time after which a new connection is closed if it has sent no complete request headers."""
     page_messages_max: int = 1000
-    """Maximum `limit` of a page."""
+    """Maximum number of messages or contexts that a client may request in one page."""
     streams_max: int = setting(
         2048, group=STREAMS, unit="streams", low=0, high=100_000,
         reason="maximum number of open streams; each uses a socket and a buffer",
@@ -231,49 +233,56 @@ class HttpLimits:
         "tickets; if not set, three quarters of `streams_max`",
     )
     ticket_streams_max: int = 8
-    """Maximum number of open streams of one stream ticket on a node."""
+    """Maximum number of streams that may be open on a node with the same ticket, the signed token
+    that a browser uses instead of an API key."""
     heartbeat_s: float = 15.0
     """Time without an event after which a stream sends a heartbeat. Proxies close silent
     connections after 30 to 60 s."""
     compression_bytes_min: int = KIB
     """Responses below this size are not compressed."""
     restore_bytes_max: int = 32 * MIB
-    """Maximum size of one request of a restore. It is larger than `batch_bytes_max` because the
-    record of a context, with the summaries in its window, cannot be split."""
+    """Maximum size of a request that uploads data from a backup. It is higher than for other
+    requests, because a context's settings and summaries must arrive in one piece."""
     stream_write_timeout_s: float = 30.0
     """Time after which a stream is closed if its client does not read."""
     ticket_ttl_s: float = 60.0
-    """How long a new stream ticket can be used to open a stream."""
+    """The seconds within which a browser must open its stream after getting a ticket, the signed
+    token that it uses instead of an API key."""
 
     @cached_property
     def append_bytes_max(self) -> int:
-        """Maximum size of the body of an append, which has its files as base64."""
+        """Maximum size of a request that appends messages: the limit for any request body, plus
+        room for the largest allowed file as base64."""
         return self.batch_bytes_max + self.file_bytes_max * 4 // 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MaintenanceLimits:
-    """The thresholds at which changes are stored, and logs are truncated."""
+    """The thresholds for a node's background housekeeping, such as writing changes from memory to
+    SQLite and truncating Raft logs."""
 
     dirty_bytes_max: int = 32 * MIB
-    """Maximum size of applied changes that are not yet in the state databases. It limits memory use
-    and the replay after a crash."""
+    """Maximum size of the changes that are applied in memory but not yet written to the shards'
+    SQLite databases. It limits memory use, and how much Raft log is replayed after a crash."""
     dirty_age_s_max: float = 5.0
-    """Age at which applied changes are written to the state databases."""
+    """The seconds after which a change that was applied in memory is written to its shard's SQLite
+    database."""
     shard_log_bytes_max: int = 16 * MIB
-    """Size of a shard's log in memory above which the log is truncated."""
+    """A shard's Raft log is truncated when it takes more than this many bytes of memory."""
     node_log_bytes_max: int = 64 * MIB
-    """Size of the logs of all shards in memory above which the largest are truncated."""
+    """When the Raft logs of all shards together take more than this many bytes of memory, the
+    largest logs are truncated."""
     flush_bytes: int = 512 << 10
-    """Size of a shard's pending changes at which they are flushed ahead of schedule. A flush of
-    this size blocks the event loop for a few milliseconds."""
+    """When a shard has this many bytes of changes in memory, they are written to SQLite ahead of
+    schedule. A write of this size blocks the event loop for a few milliseconds."""
     wal_bytes_max: int = 4 << 20
-    """WAL size at which a shard's database is checkpointed ahead of schedule. Small databases have
-    a lower limit (`wal_limit`)."""
+    """When the write-ahead log of a shard's SQLite database reaches this size, it is checkpointed
+    ahead of schedule. `wal_limit` lowers this threshold for small databases."""
     hot_bytes_max: int = 128 << 20
     """Maximum estimated memory of loaded contexts. A node derives it from `memory_limit`."""
     vacuum_delay_s: float = 60.0
-    """Time from a purge to the removal of its bytes from the files."""
+    """The seconds between permanently deleting a context and vacuuming the database, which removes
+    the deleted bytes from its files."""
     interval_s: float = 0.1
     """Interval between two runs of the maintenance loop."""
 
@@ -379,9 +388,9 @@ class ArchiverOptions:
         "set, nothing is removed",
     )
     batch_bytes: int = 8 * MIB
-    """Size limit for the messages that are copied in one transaction. See `BatchLimits.bytes`."""
+    """Size limit for the messages that are copied to Postgres in one transaction."""
     shards_at_once: int = 4
-    """Maximum number of shards that are copied in parallel."""
+    """Maximum number of shards whose messages are copied to Postgres at the same time."""
 
     @property
     def is_on(self) -> bool:
@@ -520,7 +529,8 @@ class Settings:
         "true`, or else `auto`",
     )
     window_items_max: int = 10_000
-    """Maximum number of items in a window. It keeps compaction fast if messages are tiny."""
+    """Maximum number of messages in a window. Without it, a token budget could hold so many tiny
+    messages that trimming the window would be slow."""
     recall_timeout_ms: int = setting(
         1_000, group=CONTEXTS, unit="ms", low=1, high=60_000,
         reason="maximum time that an append waits for the search of its recall; then it succeeds "
@@ -538,11 +548,12 @@ class Settings:
     """Maximum number of idempotency keys of a context. The newest are kept."""
 
     stream_lag_messages_max: int = 1000
-    """Number of messages that a client may be behind before it gets a `gap` event."""
+    """Maximum number of messages by which the reader of a live stream may fall behind. Beyond that,
+    the stream skips messages and reports this with a `gap` event."""
 
     proposal_queue_bytes_max: int = 16 * MIB
-    """Size of one shard's commands that may wait for the log before writes get 503. A node raises
-    it to `batch_bytes_max`."""
+    """Maximum size of the writes that wait to enter one shard's Raft log. Further writes get 503.
+    The node uses at least `batch_bytes_max`, so that the largest request fits."""
     search_index: bool = setting(
         True, group=STORAGE,
         reason="index the words of messages for search and recall; give all nodes the same value; "
@@ -550,7 +561,8 @@ class Settings:
     )
     maintenance: MaintenanceLimits = nested(MaintenanceLimits)
     wal_bytes_max: int = 4 * MIB
-    """WAL size of the Raft log at which it is checkpointed."""
+    """The SQLite database that stores the Raft log is checkpointed when its write-ahead log reaches
+    this size."""
     memory_limit: int | None = setting(
         None, group=STORAGE, unit="bytes", low=256 * MIB, high=1024 * GIB, advanced=False,
         reason="memory that the node may use, from which it sizes its caches; if not set, the "
@@ -653,8 +665,9 @@ class Settings:
 
 
 def listen_host(host: str, port: int, *, dual_stack: bool) -> str:
-    """Return the host to pass to `create_server`. An empty string listens on both IPv4 and IPv6. It
-    is not used with port 0, where the two sockets would get different ports."""
+    """Return the host to pass to asyncio's `create_server`. With `dual_stack` and a fixed port, a
+    wildcard address becomes "", which listens on both IPv4 and IPv6."""
+    # With port 0, the IPv4 socket and the IPv6 socket would get different ports.
     return "" if dual_stack and port and host in ("0.0.0.0", "::") else host
 
 

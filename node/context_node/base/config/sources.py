@@ -56,13 +56,14 @@ class SettingsError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """The result of `load_settings`."""
+    """A node's validated settings, together with where each value came from and any warnings."""
 
     settings: Settings
     origins: Mapping[str, str]
-    """The source of each setting that is not a default."""
+    """Maps the name of each setting that the user has set to the flag, environment variable or TOML
+    key that set it."""
     warnings: tuple[str, ...]
-    """Messages that the caller should log."""
+    """Warnings for the caller to log, for example about an unknown environment variable."""
 
 
 def load_settings(
@@ -72,15 +73,16 @@ def load_settings(
     config: Path | None = None,
     defaults: Mapping[str, object] | None = None,
 ) -> Loaded:
-    """Read and validate all settings. Raises `SettingsError` with all problems, including those of
-    `Settings.problems`.
+    """Read and validate a node's settings. Raises one `SettingsError` that lists all invalid
+    values, or all conflicts between settings.
 
-    `flags` has values by field name; None means not given. `config` is a TOML file. `defaults`
-    overrides defaults of the table, for a command that has its own. `env` defaults to the
-    environment of the process.
+    Each setting comes from the first of these sources that has it:
 
-    Only tests give the flag `constants`. Its values, such as `cluster.raft_tick_s=0.05`, change
-    fields that are no settings, and are not validated.
+    1. `flags`: command-line values by setting name, where None means not given.
+    2. `env`: the environment variables, by default those of the process.
+    3. `config`: a TOML file.
+    4. `defaults`: the calling command's own defaults.
+    5. The default in `Settings`.
     """
     env = os.environ if env is None else env
     flags = flags or {}
@@ -111,6 +113,8 @@ def load_settings(
             problems.append(f"{origin}: {error}")
     if not problems:
         settings = filled(Settings, values)
+        # Only tests pass constants, such as `cluster.raft_tick_s=0.05`. They override fields that
+        # users cannot configure, and their ranges are not checked.
         for constant in cast(tuple[str, ...], flags.get("constants", ())):
             path, _, text = constant.partition("=")
             settings = with_field(settings, path, json.loads(text))
@@ -121,7 +125,8 @@ def load_settings(
 
 
 def unknown_env(env: Mapping[str, str]) -> list[str]:
-    """Return the variables with the prefix CONTEXTSTORE_ that nothing reads, probably by a typo."""
+    """Return the environment variables that begin with CONTEXTSTORE_ but have no meaning. They are
+    probably typos."""
     known = {row.env for row in SPECS} | set(KNOWN_ENV)
     # For a Service named `contextstore`, Kubernetes also sets CONTEXTSTORE_SERVICE_… and
     # CONTEXTSTORE_PORT_4000_TCP…. These are not typos, nor are the options of a gateway.
@@ -167,7 +172,8 @@ def checked(row: Spec, raw: object) -> object:
 
 
 def in_range(row: Spec, value: object) -> bool:
-    """Whether a number, or the length of a string or tuple, is within the limits."""
+    """Return whether `value` is between the minimum and the maximum of the setting `row`. For a
+    string or a tuple, the length is compared."""
     measured = len(value) if isinstance(value, str | tuple) else value
     if isinstance(measured, bool) or not isinstance(measured, int | float):
         return True
@@ -277,11 +283,11 @@ def value_text(row: Spec, value: object) -> str:
 def setting_options(
     defaults: Mapping[str, object] | None = None, *, listed: Collection[str] | None = None
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """A decorator that adds `--config` and an option for each setting to a click command. Secrets
-    get no option. `--help` has the settings that are `listed`; by default those not `advanced`.
+    """Return a decorator that gives a click command `--config` and an option for each setting that
+    is not a secret.
 
-    The command receives `flags` and `config`, the arguments of `load_settings`, which converts all
-    values, so that every source has the same validation.
+    The command receives the unparsed values as `flags` and `config`, to pass on to `load_settings`.
+    `--help` shows only the settings named in `listed`, or by default those not marked `advanced`.
     """
     shown = [row for row in SPECS if not row.secret]
 

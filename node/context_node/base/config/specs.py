@@ -1,8 +1,8 @@
-"""Declares settings.
+"""Helpers for declaring settings as the fields of a frozen dataclass.
 
-A table of settings is a frozen dataclass whose fields are created by `setting()`. Names of flags
-and variables, parsing, ranges, errors, command-line options and documentation are derived from it.
-A field that is created by `nested()` is a table itself. Other fields are no settings.
+`setting()` declares one setting. Its flag, environment variable, validation and documentation are
+all derived from that declaration. `nested()` declares a field that holds another such dataclass.
+Users cannot configure any other field.
 """
 
 import dataclasses
@@ -23,7 +23,7 @@ class Spec:
 
     name: str
     group: str
-    """The heading in the documentation."""
+    """The heading under which the documentation lists this setting."""
     kind: type
     """The setting's type: bool, int, float, str, Path or tuple (of strings)."""
     optional: bool
@@ -42,7 +42,8 @@ class Spec:
     hint: str = ""
     """Advice to add to the error if a value does not match `pattern`."""
     secret: bool = False
-    """Whether the value is never printed and has no flag, because the process list shows flags."""
+    """Whether the setting is a secret. A secret is never printed, and has no command-line flag
+    because other users could read it in the process list."""
     advanced: bool = True
     """Whether `--help` omits the flag."""
 

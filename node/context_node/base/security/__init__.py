@@ -1,5 +1,7 @@
-"""API keys, cluster secrets and TLS certificates. Each holder can read its files again.
+"""Loads API keys, cluster secrets and TLS certificates, and reloads them when their files change.
 
-keyring = KeyRing(Path("keys.json"))
-identity = keyring.verify("Bearer cs_…")  # None for an unknown or revoked key
+For example:
+
+    keyring = KeyRing(Path("keys.json"))
+    identity = keyring.verify("Bearer cs_…")  # None for an unknown or revoked key
 """

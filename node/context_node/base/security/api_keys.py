@@ -59,7 +59,8 @@ class KeyNotFound(Exception):
 
 @dataclass(frozen=True, slots=True)
 class CreatedKey:
-    """A new key. `plain` is the only copy of the secret."""
+    """A newly created API key. `plain` is the full key to show to the user once, and `stored` is
+    the saved record, which has only a hash of the secret."""
 
     plain: str
     stored: StoredKey
@@ -110,8 +111,8 @@ def create_key(
 
 
 def stored_key(key_id: str, name: str, scopes: Iterable[Scope], secret: str) -> StoredKey:
-    """Build the record of a key that does not come from the key file, and so has no creation
-    time."""
+    """Build the record of an API key, with its secret hashed and no creation time. This is for keys
+    that come from the environment or the cluster secret instead of the key file."""
     return StoredKey(key_id, name, tuple(scopes), hashed(secret), "")
 
 
@@ -122,8 +123,8 @@ def list_keys(path: Path) -> list[StoredKey]:
 
 
 def revoke_key(path: Path, key_id: str, *, now: Callable[[], datetime] = utc_now) -> StoredKey:
-    """Mark a key as revoked. A key that is already revoked keeps its time. Raises `KeyNotFound` or
-    `KeyFileError`."""
+    """Mark an API key as revoked in the key file, and return its record. Revoking it again changes
+    nothing. Raises `KeyNotFound` or `KeyFileError`."""
     with one_writer(path):
         keys = list_keys(path)
         found = next((key for key in keys if key.id == key_id), None)
@@ -214,7 +215,8 @@ def one_writer(path: Path) -> Iterator[None]:
 
 
 def write_keys(path: Path, keys: Iterable[StoredKey]) -> None:
-    """Replace the file atomically. Only its owner can read it. Raises `KeyFileError`."""
+    """Atomically replace the API key file with `keys`, readable only by its owner. Raises
+    `KeyFileError`."""
     content = b"".join(msgspec.json.encode(key) + b"\n" for key in keys)
     try:
         replace_file(path, content)
@@ -246,7 +248,8 @@ class KeyRing(Reloadable):
         given: Iterable[StoredKey] = (),
         derived: Callable[[], Iterable[StoredKey]] = tuple,
     ) -> None:
-        """Read the file. Raises `KeyFileError`, so that a node never starts without its configured
+        """Load the API keys from the file at `path`, and add the `given` and `derived` keys. An
+        unreadable or invalid file raises `KeyFileError`, so that a node never starts without its
         keys."""
         self._path = path
         self._given = {key.id: key for key in given}
@@ -261,7 +264,8 @@ class KeyRing(Reloadable):
         super().__init__(path)
 
     def __len__(self) -> int:
-        """Count the active keys, except those derived from the cluster secret."""
+        """Count the configured API keys that are not revoked. The built-in admin keys, which are
+        derived from the cluster secret, do not count."""
         return len(self.identities())
 
     def verify(self, header: str | None) -> Identity | None:
@@ -293,33 +297,39 @@ class KeyRing(Reloadable):
         return key.identity if right and key is not None and key.active else None
 
     def current(self, key_id: str) -> Identity | None:
-        """Return the current name and scopes of a key, or None if it is unknown or revoked. This
-        does not authenticate anyone."""
+        """Look up the current permissions of an API key by its id, or return None if the key is
+        unknown or revoked. No secret is checked, so the client must already be authenticated."""
         key = self._keys.get(key_id)
         return key.identity if key is not None and key.active else None
 
     def identities(self) -> list[Identity]:
-        """Return the identities of the active keys, except those derived from the cluster
-        secret."""
+        """Return the name, permissions and limits of each configured API key that is not revoked.
+        The built-in admin keys, which are derived from the cluster secret, are left out."""
         return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
     def label(self, key_id: str) -> str:
-        """Return the label of an API key in metrics. It is normally the id, not the name, because
-        tenants can read `/metrics`.
+        """Return the Prometheus label for an API key. It is normally the key's id, because a name
+        could reveal one tenant to another.
 
-        Keys from the operator use their Kubernetes name, so that a series survives a rotation. A
-        removed key keeps its label, or the counter would decrease.
+        A key that the Kubernetes operator manages is labelled with its name, so that its time
+        series continues when the key is rotated.
         """
+        # Labels outlive their keys. Otherwise a series would lose the counts of a removed key, and
+        # its counter would decrease.
         return self._labels.get(key_id, key_id)
 
     def tenant_of(self, context_id: str) -> str:
-        """Return the tenant that owns a context: the longest API key prefix that matches its id, or
-        "" if none does. Revoked keys count too, because their tenant may get a new key."""
+        """Return the tenant that owns a context, or "" if there is none.
+
+        A tenant is identified by the id prefix to which its API keys are restricted: `acme:` owns
+        `acme:chat-42`. If several prefixes match, the longest wins.
+        """
         beginnings = (context_id[:length] for length in self._prefix_lengths)
         return next((one for one in beginnings if one in self._prefixes), "")
 
     def on_change(self, callback: Callable[[], None]) -> None:
-        """Call `callback` after each reload of the file. It must not raise."""
+        """Register a callback that runs whenever the API keys are reloaded. The callback must not
+        raise."""
         self._callbacks.append(callback)
 
     def _load(self) -> None:
@@ -337,6 +347,7 @@ class KeyRing(Reloadable):
         callbacks."""
         derived = {key.id: key for key in self._derived()}
         self._keys = {**derived, **self._filed, **self._given}
+        # Revoked keys count too, because their tenant may get a new key.
         self._prefixes = {key.prefix for key in self._keys.values()}
         self._prefix_lengths = sorted(set(map(len, self._prefixes)), reverse=True)
         self._cache.clear()

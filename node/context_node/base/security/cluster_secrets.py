@@ -26,11 +26,12 @@ class SecretError(Exception):
 
 
 class ClusterSecrets(Reloadable):
-    """The secrets that a node accepts. Belongs to the event loop's thread."""
+    """The shared secret with which the nodes of a cluster authenticate each other, or the new and
+    the old secret during a rotation. Use it only from the event loop's thread."""
 
     def __init__(self, file: Path | None, given: str = "") -> None:
-        """Read the secrets from `file`, or without one from `given`, which has the same format.
-        Raises `SecretError`."""
+        """Read the cluster secrets, one per line, from `file`, or from the text `given` if `file`
+        is None. Raises `SecretError`."""
         self._file = file
         self._secrets = _parse(given.encode(), "cluster_secret") if file is None else ()
         self._callbacks: list[Callable[[], None]] = []

@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 
 LOOK_S = 1.0
-"""Interval at which `WatchedSecret.wait` checks for a change."""
+"""The seconds between two checks of whether a credentials file has changed."""
 
 
 class Reloadable(ABC):
@@ -16,7 +16,8 @@ class Reloadable(ABC):
     are invalid, a reload raises the subclass's error and keeps the old content."""
 
     def __init__(self, *paths: Path | None) -> None:
-        """Read the files for the first time."""
+        """Load the files at `paths` for the first time, and remember the paths for later
+        reloads."""
         self._paths = [path for path in paths if path is not None]
         self.reload()
 
@@ -28,7 +29,8 @@ class Reloadable(ABC):
         return True
 
     def reload(self) -> None:
-        """Read the files again."""
+        """Load the keys, secrets or certificates from their files again, even if the files have not
+        changed."""
         # Before reading, so that a concurrent replacement is detected as a change next time.
         seen = list(map(fingerprint, self._paths))
         self._load()
@@ -40,8 +42,8 @@ class Reloadable(ABC):
 
 
 class WatchedSecret:
-    """Notices changes of the file, or the folder of files, with the credentials of an outside
-    service. Create it before the credentials are read. Without a path it never changes."""
+    """Detects changes to a file or folder that holds the credentials for an external service.
+    Create the watcher before reading the credentials, so that it misses no change."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path

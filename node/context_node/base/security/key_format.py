@@ -1,4 +1,5 @@
-"""The form of an API key and of its line in the key file, which the operator writes too."""
+"""The format of API keys and of the file that stores their hashes. Both the node and the Kubernetes
+operator use it."""
 
 import hashlib
 import re
@@ -12,7 +13,8 @@ import msgspec
 PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
 REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
 UNKNOWN_TIME = "1970-01-01T00:00:00Z"
-"""The placeholder creation time that marks a key as written by the operator."""
+"""The dummy creation time that the Kubernetes operator gives its API keys. Nodes recognize the
+operator's keys by this value."""
 
 
 class Scope(StrEnum):
@@ -37,7 +39,8 @@ class Identity:
 
     @cached_property
     def is_restricted(self) -> bool:
-        """Whether the key is confined to a tenant's prefix, or has a rate or storage limit."""
+        """Whether the API key may access only one tenant's contexts, or has a rate or storage
+        limit."""
         return bool(self.prefix or self.requests_per_second or self.storage_bytes)
 
 

@@ -1,6 +1,7 @@
-"""The key with which a node without a cluster secret signs stream tickets.
+"""The key with which a standalone node signs stream tickets, the short-lived tokens that browsers
+use instead of API keys.
 
-It is in the data directory, because clients come back with their tickets after a restart.
+The key is saved in the data directory, so that tickets stay valid when the node restarts.
 """
 
 import os

@@ -48,19 +48,20 @@ class TlsError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """The PEM files of a port."""
+    """The paths of the PEM files that configure TLS on one of a node's ports."""
 
     certificate: Path
     """The node's certificate, followed by the intermediate certificates."""
     key: Path
     """The private key, without a password."""
     authority: Path | None = None
-    """The certificates of the CAs that sign the nodes' certificates. None for the clients'
-    port."""
+    """The CA certificates against which other nodes are verified in mutual TLS. None for the HTTP
+    API's port, where clients need no certificate."""
 
 
 class Credentials(Reloadable):
-    """The current TLS contexts. Belongs to the event loop's thread; a reload takes about 1 ms."""
+    """Holds the `SSLContext`s of one port, and rebuilds them when the certificate files change. Use
+    it only from the event loop's thread; a reload takes about 1 ms."""
 
     to_peers: ssl.SSLContext | None
     """The TLS context for connecting to other nodes. A reload replaces it, so read it again for
@@ -69,8 +70,8 @@ class Credentials(Reloadable):
     """The validity period of the first certificate in the node's chain to expire."""
 
     def __init__(self, files: TlsFiles) -> None:
-        """Read the files. Raises `TlsError`, so that a node never starts without its configured
-        protection."""
+        """Load the certificate, key and CAs. Missing or invalid files raise `TlsError`, so that a
+        node that is configured for TLS never starts without it."""
         self.files = files
         super().__init__(files.certificate, files.key, files.authority)
         # Listening sockets keep this context. The SNI callback switches each new connection to the
@@ -121,7 +122,8 @@ def _time(tag: int, text: bytes) -> float:
 
 
 def _context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
-    """Load the context of a server or a client. Raises `TlsError`."""
+    """Build an `SSLContext` from the PEM files, for a server or a client as `protocol` says. Raises
+    `TlsError`."""
     # The system's CAs are not loaded: nodes trust only the given CAs, and clients have no
     # certificates.
     context = ssl.SSLContext(protocol)

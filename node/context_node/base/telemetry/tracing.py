@@ -1,6 +1,8 @@
 """Optional OpenTelemetry traces, configured by the standard `OTEL_*` variables.
 
-Its packages are the extra `tracing`, so they are imported only if the variables ask for traces.
+OpenTelemetry is an optional dependency (the pip extra `tracing`), so it is imported only if these
+variables turn tracing on.
+
 Source: https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/
 """
 

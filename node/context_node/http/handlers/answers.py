@@ -1,4 +1,5 @@
-"""Handlers for answers in progress: the writer's lease, live text, and the stop button."""
+"""Handlers for answers that a model is still writing. They let one worker of the app lock a
+question (a lease), forward unsaved text to readers, and stop an answer."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -28,12 +29,12 @@ routes = Routes("Answers", errors=WRITE_ERRORS)
 LEASE = CONTEXT + "/leases/{lease}"
 
 LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
-"""Maximum size of one line of live text. It allows for the worst case, where JSON escapes every
-character as a surrogate pair."""
+"""Maximum size of one JSON line in the request that uploads an answer's text while the model writes
+it. In the worst case, JSON escapes each character as 12 bytes."""
 
 PIECE_INTERVAL_S = 0.02
-"""Minimum time between two reads from an upload of live text. It limits the CPU time that one
-connection can use."""
+"""Minimum time between two reads from a request that uploads an answer's text while the model
+writes it. It limits the CPU time that one connection can use."""
 
 Result = TypeVar("Result")
 _SMALL_BODY: dict[str, Any] = {"is_body_optional": True, "body_bytes_max": lambda _: 1024}
@@ -44,9 +45,10 @@ _PIECE = msgspec.json.Decoder(Piece)
 async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBody) -> LeaseView:
     """Acquire the lease that lets one worker answer a question.
 
-    A lease id has the form `TURN:WORKER`. Only one worker holds the lease for a turn, and the
-    others get the status `lost`. An append can also acquire a lease, with the header
-    `Context-Lease`.
+    A lease is an expiring lock that keeps two processes of your app from answering the same
+    question. Choose its id as `TURN:WORKER`, where TURN identifies the question and WORKER the
+    process. If another worker holds the lease, the status is `lost`. An append can also acquire a
+    lease, with the header `Context-Lease`.
     """
     call.service.leases.check_level()
     return await call.service.leases.acquire_lease(context_id, lease, body.seq)
@@ -56,7 +58,8 @@ async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBo
 async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) -> LeaseView:
     """Renew a lease, and learn whether the answer has live readers or was stopped.
 
-    A lease expires 12 seconds after its last renewal or save. Its answer then ends as `abandoned`.
+    A lease is a worker's lock on answering a question. It expires 12 seconds after the worker last
+    renewed it or saved the answer. The unfinished answer is then marked as `abandoned`.
     """
     leases = call.service.leases
     leases.check_level()
@@ -73,7 +76,8 @@ async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) ->
 async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQuery) -> None:
     """Release a lease, so that the question can be asked again at once.
 
-    An unfinished answer is closed, by default with the ending `abandoned`.
+    A lease is a worker's lock on answering a question. If the answer is unfinished, it is closed
+    and marked with the reason in `ending`, by default `abandoned`.
     """
     call.service.leases.check_level()
     await call.service.leases.release_lease(context_id, lease, query.seq, query.ending)
@@ -103,8 +107,9 @@ async def send_live_text(call: Call, context_id: str) -> None:
 async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopResponse:
     """Stop the answers that are being written.
 
-    Their writers learn of it through their leases. The text so far stays, with the ending
-    `stopped`."""
+    Use this for a chat's stop button. The text so far is kept and marked as `stopped`. The worker
+    that streams an answer finds out when it renews its lease, its lock on the question.
+    """
     call.service.leases.check_level()
     return StopResponse(await call.service.leases.stop_answers(context_id, body.seq))
 

@@ -74,11 +74,12 @@ from context_windows.window.items import SYSTEM_ROLES
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 
 REFERENCED_FILES_MAX = 4
-"""Maximum total size of the stored files that one request refers to, as a multiple of
-`file_bytes_max`."""
+"""Limits a request whose messages refer to already stored files instead of uploading them again.
+Those files may total this many times the maximum size of one file."""
 
 PAGE_MAX = 200
-"""Maximum number of messages in the `page` of an append's response."""
+"""Maximum number of stored messages that an append sends back if the client asks for them with
+`Prefer: return=representation`."""
 
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
@@ -130,7 +131,8 @@ def _operation(
     key: str | None,
     lease: str | None,
 ) -> Append:
-    """Validate the options of an append request, and build its operation for the service."""
+    """Validate the options of an append request, and combine them with its messages into an
+    `Append` operation."""
     if body.window_version is not None:
         messages = [_with_window_version(message, body.window_version) for message in messages]
     if body.parent is not None and body.replaces is not None:
@@ -159,8 +161,12 @@ def _operation(
 async def _with_lease(
     call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
 ) -> AppendResponse:
-    """Update the writer's lease after an append, and add its status to the response. The end of an
-    answer releases the lease; any other message acquires or renews it."""
+    """Update the client's lease, its lock on answering a question, after an append. Returns the
+    response with the lease's status added.
+
+    If the last appended message ends the answer, the lease is released. Otherwise it is acquired or
+    renewed.
+    """
     leases = call.service.leases
     # An error here must not hide that the append has succeeded.
     with suppress(ApiError):
@@ -210,8 +216,9 @@ async def _with_window(
 async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendResponse:
     """Add text to a message that is still streaming (deprecated).
 
-    It has the effect and the cost of an append of the whole message. A retry is safe. After 409,
-    append the whole message. New apps save less often, and send live text in between.
+    Only the new text is sent, but the node does as much work as if the whole message were appended
+    again. A retry is safe. After 409, append the whole message. New apps should instead save the
+    message every few seconds, and send the text in between to `POST /v1/contexts/{id}/live`.
     """
     # Half a surrogate pair is refused, not repaired: the next delta may have the other half.
     delta = Delta(
@@ -286,8 +293,9 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
 
 
 async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":
-    """Read the body of a request with messages, and extract its files. References to stored files
-    are resolved only if `context_id` is given. Raises an `ApiError`."""
+    """Read a request body that contains messages, and separate their base64 files from the JSON.
+    With `context_id`, messages may also refer to files already stored in that context, which are
+    then loaded. Raises an `ApiError`."""
     limits = call.limits
     check_content_type(call.request, (JSON,))
     try:
@@ -309,10 +317,11 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
 
 
 class Upload:
-    """A request body in which each file is replaced by a short placeholder, called a stub.
+    """A request body with messages, split into its attached files and the remaining JSON. In the
+    JSON, a short placeholder (a stub) stands for each file.
 
-    Base64 is decoded in slices, and joined, hashed and measured in a thread, so that other requests
-    do not wait. Base64 that a model would read as text is put back, and has the limits of text.
+    Files are decoded in small steps and hashed in a thread, so that a large upload does not block
+    other requests.
     """
 
     __slots__ = ("_found", "_is_replacement", "_key", "_limits", "_text_bytes", "contents", "json")
@@ -335,8 +344,9 @@ class Upload:
         return await in_slices(new_messages(bodies, format, field, self._limits, self.read_message))
 
     def read_message(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
-        """Parse and validate one of this body's messages, and add its files to `contents`. Base64
-        that a model would read as text is put back into the message."""
+        """Parse and validate one message of the request, and add its attached files to `contents`.
+        Base64 that turns out to be no attachment, for example in a tool call's arguments, is
+        restored in the message and counts as text."""
         limits = self._limits
         message = read_message(data, format, field, len(self.json), limits)
         if not self._found or not (stubs := self._stubs(json := bytes(data))):
@@ -405,8 +415,9 @@ class Upload:
         self.json = msgspec.json.encode(body)
 
     def with_contents(self, json: bytes) -> bytes:
-        """Replace the placeholders in `json` by this upload's files. This is for previews, which
-        return messages without storing them."""
+        """Return `json` with each file placeholder replaced by the base64 that the client uploaded.
+        A dry run of a policy needs this, because it returns the client's messages without storing
+        their files."""
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
     def _stub(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:

@@ -1,6 +1,8 @@
-"""Handlers for `contextstore backup create`, `contextstore backup restore` and `contextstore
-restore`. Bodies with rows are MessagePack, because they have the rows as a node stores them. The
-leader of each shard validates them."""
+"""The endpoints that the `contextstore` command line calls to create and restore backups.
+
+Database rows travel as MessagePack, in the form in which nodes store them. Each shard's leader
+validates the rows that it restores.
+"""
 
 from typing import Annotated
 
@@ -24,8 +26,8 @@ BODY_BYTES_MAX = 64 * 1024
 RESTORE = "/v1/cluster/restore"
 BACKUP_CHARACTERS_MAX = 512
 ID_BYTES_MAX = 4096
-"""A generous limit for restored ids. The cluster that made the backup has already validated
-them."""
+"""Maximum length of a context id or policy name in a backup that is being restored. It is generous,
+because the cluster that made the backup has already validated them."""
 
 Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
 Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
@@ -56,7 +58,8 @@ async def get_backup_origin(call: Call) -> Origin:
 async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
     """Read rows of a shard (only for `contextstore backup create`).
 
-    The binary format of body and response changes with the command."""
+    The request and the response use an internal binary format, which may change between releases.
+    """
     shard, query, index_min = body
     if not call.service.backups.has_shard(shard):
         raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
@@ -68,7 +71,7 @@ async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
 async def note_backup(call: Call, body: BackupBody) -> None:
     """Record that a backup has finished.
 
-    `GET /v1/cluster` and the metrics show the one that began last.
+    `GET /v1/cluster` and the metrics report the most recent finished backup, by start time.
     """
     await call.service.backups.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
 
@@ -83,7 +86,8 @@ async def get_restore(call: Call) -> ClusterRestore:
 async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) -> ClusterRestore:
     """Begin a restore (only for `contextstore backup restore` and `contextstore archive restore`).
 
-    The binary format of the body changes with the command. May be repeated."""
+    The body has an internal binary format, which may change between releases. A retry is safe.
+    """
     backup, policies, is_backup = body
     if not 0 < len(backup) <= BACKUP_CHARACTERS_MAX or backup == CANCELLED:
         raise InvalidRequest("The name of the backup is not valid.", field="body")
@@ -98,7 +102,9 @@ async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) 
 async def cancel_restore(call: Call) -> ClusterRestore:
     """Cancel a restore that is not complete, and remove its contexts.
 
-    Each call removes some. Repeat it until no shard `is_running`. A complete restore stays."""
+    Each call removes one batch of contexts, so repeat it until `is_running` is false for every
+    shard in the response. A restore that has finished is not undone.
+    """
     return await call.service.backups.cancel_restore(call.actor("restore"))
 
 
@@ -106,7 +112,8 @@ async def cancel_restore(call: Call) -> ClusterRestore:
 async def restore_part(call: Call, body: tuple[int, LoadPart]) -> None:
     """Restore part of a backup (only for `contextstore backup restore`).
 
-    The binary format of the body changes with the command. May be repeated."""
+    The body has an internal binary format, which may change between releases. A retry is safe.
+    """
     shard, part = body
     _check_shard(call, shard)
     for batch in part.batches:
@@ -119,7 +126,9 @@ async def restore_part(call: Call, body: tuple[int, LoadPart]) -> None:
 async def repeat_erasures(call: Call, body: tuple[int, str, Erasures]) -> None:
     """Repeat erasures in a restored backup (only for `contextstore backup restore`).
 
-    The binary format of the body changes with the command. May be repeated."""
+    This keeps a restore from bringing back data that was erased after the backup was made. The body
+    has an internal binary format, which may change between releases. A retry is safe.
+    """
     _check_shard(call, body[0])
     await call.service.backups.repeat_erasures(*body, call.actor("restore"))
 
@@ -130,7 +139,8 @@ async def repeat_erasures(call: Call, body: tuple[int, str, Erasures]) -> None:
 async def restore_audit(call: Call, body: tuple[int, str, int, int, Events]) -> None:
     """Restore part of the audit trail (only for `contextstore backup restore`).
 
-    The binary format of the body changes with the command. May be repeated."""
+    The body has an internal binary format, which may change between releases. A retry is safe.
+    """
     shard, _, total, skipped, events = body
     if not call.service.backups.has_shard(shard):
         raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
@@ -147,8 +157,9 @@ async def restore_context(
 ) -> None:
     """Restore part of an archived context (only for `contextstore archive restore`).
 
-    The binary format of the body changes with the command. Parts may be repeated. The context
-    exists once its last part has arrived."""
+    The context exists once its last part has arrived. The body has an internal binary format, which
+    may change between releases. A retry is safe.
+    """
     await call.service.loads.restore_context(context_id, *body, call.actor("restore"))
 
 

@@ -1,8 +1,8 @@
-"""Handlers that show the cluster and its API keys with their limits and usage, and make single
-changes to the cluster.
+"""Handlers for administering a cluster: they show its nodes, shards and API keys, and change its
+membership and leaders.
 
-Every change may be repeated. A change with an older `epoch` than the newest seen is rejected, so
-that a replaced administrator cannot undo the changes of its successor.
+Every change is safe to retry. A change may carry an `epoch`, a fencing token: epochs older than the
+newest seen are rejected, so that a replaced controller cannot undo its successor's work.
 """
 
 import msgspec
@@ -64,13 +64,14 @@ async def get_cluster(call: Call) -> ClusterView:
 async def get_self(call: Call) -> SelfView:
     """Show the node that receives the request.
 
-    Also works while the node waits for a cluster."""
+    This also works before the node has joined a cluster.
+    """
     return _admin(call).describe_self()
 
 
 @routes.add("GET", "/v1/cluster/policies", ADMIN)
 async def get_node_policies(call: Call) -> NodePoliciesResponse:
-    """Show which named policies each node follows."""
+    """Show which version of each named policy each node applies."""
     return NodePoliciesResponse(await _admin(call).policies())
 
 
@@ -87,8 +88,9 @@ async def begin_cluster(call: Call, body: BeginBody) -> None:
 async def change_cluster(call: Call, body: ClusterBody) -> None:
     """Change the replication factor, or raise the feature level.
 
-    Raise the feature level when every node runs the new version. From then on the cluster rejects
-    nodes with older versions."""
+    Raising the feature level finishes an upgrade by turning on the new release's features. Do it
+    when every node runs that release, because the cluster then rejects older nodes.
+    """
     admin = _admin(call)
     if body.replication_factor is None and body.feature_level is None:
         raise InvalidRequest(
@@ -104,15 +106,16 @@ async def change_cluster(call: Call, body: ClusterBody) -> None:
 async def change_node(call: Call, node: str, body: NodeBody) -> None:
     """Cordon, drain or remove a node.
 
-    `node` is a name or a number. `draining` only marks the node; the planner then moves its
-    replicas to other nodes."""
+    `node` is the node's name or number. Setting `draining` returns at once, and rebalancing later
+    moves the node's replicas to other nodes.
+    """
     admin = _admin(call)
     await admin.mark_node(admin.find_node(node), **msgspec.structs.asdict(body))
 
 
 @routes.add("POST", SHARD + "/learners", ADMIN)
 async def add_learner(call: Call, shard: int, body: LearnerBody) -> None:
-    """Add a learner replica to a node."""
+    """Add a Raft learner, a non-voting replica of the shard, to a node."""
     await _admin(call).add_learner(shard, body.node, body.epoch)
 
 
@@ -120,8 +123,9 @@ async def add_learner(call: Call, shard: int, body: LearnerBody) -> None:
 async def change_members(call: Call, shard: int, body: MembersBody) -> None:
     """Promote learners to voters, and remove replicas.
 
-    One joint configuration change. Rejected if a learner is far behind, or if it removes the
-    leader's own replica."""
+    All changes take effect together, by Raft's joint consensus. The request is rejected if a
+    learner is far behind, or if the leader's own replica would be removed.
+    """
     await _admin(call).change_members(shard, tuple(body.promote), tuple(body.remove), body.epoch)
 
 
@@ -143,8 +147,9 @@ async def compare_replicas(call: Call, shard: int) -> ShardComparison:
 async def reset_clock(call: Call, shard: int, body: ClockBody) -> ClockResetResponse:
     """Reset a shard's timestamps that a wrong clock has set in the future.
 
-    For the condition `future_timestamps`, after the clock is corrected. Repeat it until `contexts`
-    is 0. It also works on a standalone node.
+    If the cluster's status reports `future_timestamps`, correct the clock and then call this. Each
+    call repairs a batch of contexts, so repeat it until the response has `contexts: 0`. It also
+    works on a standalone node.
     """
     call.service.clock_resets.check_shard(shard)
     return ClockResetResponse(await call.service.clock_resets.reset_clock(shard, body.now_ms))
@@ -152,7 +157,7 @@ async def reset_clock(call: Call, shard: int, body: ClockBody) -> ClockResetResp
 
 @key_routes.add("GET", "/v1/key", READ, HANDLER)
 async def get_key(call: Call, query: KeyQuery) -> KeyResponse:
-    """Show the prefix, limits and usage of the request's API key."""
+    """Show the permissions, limits and storage usage of the request's API key."""
     if not query.usage:
         return _describe_key(call.environment, call.identity)
     return (await _describe_keys(call.environment, [call.identity]))[0]
@@ -160,7 +165,7 @@ async def get_key(call: Call, query: KeyQuery) -> KeyResponse:
 
 @key_routes.add("GET", "/v1/keys", ADMIN)
 async def list_keys(call: Call) -> KeysResponse:
-    """List the prefixes, limits and usage of all keys."""
+    """List the permissions, limits and storage usage of all API keys."""
     keyring = call.environment.access.keyring
     identities = [] if keyring is None else keyring.identities()
     return KeysResponse(await _describe_keys(call.environment, identities))

@@ -115,8 +115,9 @@ async def patch_metadata(
 async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -> ContextsResponse:
     """List contexts.
 
-    `metadata.KEY=VALUE` selects contexts with this scalar value in a top-level metadata field. In
-    the order `-last_message_at`, a context without messages counts from its creation."""
+    Filter by a top-level metadata field with `metadata.KEY=VALUE`, such as `metadata.user=42`. With
+    `order=-last_message_at`, a context without messages is sorted by its creation time.
+    """
     call.check_page_limit(query.limit)
     prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
@@ -140,10 +141,11 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
 
 @routes.add("POST", CONTEXT + "/fork", WRITE, PATH, statuses=(201,), is_body_optional=True)
 async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | None) -> ContextView:
-    """Create a context with a copy of the branch that ends at a message.
+    """Copy a conversation, up to a given message, into a new context.
 
-    The fork has the settings of this context, and its window of that time. Its metadata also gets
-    the fields `forked_from` and `forked_at_seq`."""
+    The copy, called a fork, gets the original's settings and the window that the original had at
+    that message. The fork's metadata records its origin in `forked_from` and `forked_at_seq`.
+    """
     limits, identity = call.limits, call.identity
     if body.metadata is not None:
         check_metadata(body.metadata, "metadata", limits.metadata_bytes_max)
@@ -169,8 +171,10 @@ async def switch_branch(
 ) -> ContextView:
     """Make another branch of the history the active one.
 
-    The window becomes the one that this branch last had. Pages, streams and the next append follow
-    the branch."""
+    Editing a message or regenerating an answer gives a chat another branch. Reads, streams and
+    appends use the active branch. After a switch, the window is the one that the chosen branch last
+    had.
+    """
     options = body.if_version, body.if_seq, key
     match body.head, body.before, body.through:
         case int() | str() as name, None, None:
@@ -279,15 +283,16 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
 
 
 def recall_settings(given: Recall | None) -> Recall | None:
-    """Fill in the default for `when` in a request's recall settings."""
+    """Return a request's settings for recall, which brings relevant old messages back into the
+    window, with `when` defaulting to `auto`."""
     return given and msgspec.structs.replace(given, when=given.when or "auto")
 
 
 def check_min_version(min_version: int | None, version: int) -> None:
-    """Raise `Unavailable` if a read returned an older version than `min_version`.
-
-    A linearizable read need not wait for it: a version that it does not return was never
-    acknowledged."""
+    """Raise `Unavailable` if the context's `version` is older than the `min_version` that the
+    client asked for."""
+    # A linearizable read has nothing to wait for: a version that it does not return was never
+    # acknowledged.
     if min_version is not None and version < min_version:
         raise Unavailable(
             f"The context is at version {version}, not yet at {min_version}; retry shortly.",
@@ -296,7 +301,8 @@ def check_min_version(min_version: int | None, version: int) -> None:
 
 
 def checked_patch(call: Call, body: PatchBody, key: str | None) -> PatchMetadata:
-    """Check the size of a metadata patch, and build its operation. Raises `TooLarge`."""
+    """Convert a request to patch metadata into a `PatchMetadata` operation. Raises `TooLarge` if
+    the patch is too big."""
     # The state machine checks the size of the result. No useful patch exceeds twice the limit.
     check_metadata(body.metadata, "metadata", 2 * call.limits.metadata_bytes_max)
     return PatchMetadata(body.metadata, key)

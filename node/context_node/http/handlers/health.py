@@ -1,12 +1,9 @@
-"""Handlers for health checks, metrics, and the pages that a node serves: the console at `/`, the
-API reference at `/docs` and the runbook.
+"""Handlers for health checks, metrics, and the web pages that a node serves: the console at `/`,
+the API reference at `/docs`, and the runbook.
 
-These routes need no key and also respond under overload. `/metrics` contains rates and sizes, never
-ids.
-
-The files of the pages are public. The scripts of the first two, which `console/` builds, send
-requests with the key of the user. A page is built at its first request, because the pages take
-longer to build than the rest of an app and most nodes never serve them.
+These routes need no API key, and respond even under overload. They expose no chat data: `/metrics`
+has only rates and sizes, and the pages are static files that call the API with the key that the
+user enters.
 """
 
 import asyncio
@@ -64,7 +61,7 @@ async def get_metrics(call: Call) -> web.Response:
 
 @routes.add("GET", "/openapi.json", None, returns=dict)
 async def get_openapi(call: Call) -> web.Response:
-    """This OpenAPI document."""
+    """Download the OpenAPI description of this API."""
     call.headers["Cache-Control"] = "no-cache"
     return call.respond(await asyncio.to_thread(call.environment.openapi))
 
@@ -91,6 +88,8 @@ async def get_console(call: Call) -> web.Response:
 
 
 async def _page(path: str, *directives: str, asks_for_key: bool = True) -> web.Response:
+    # A page is built on its first request, because building all pages would slow the start and most
+    # nodes never serve them.
     html, policy = await asyncio.to_thread(_build_page, path, directives, asks_for_key)
     headers = {
         "Content-Type": "text/html; charset=utf-8",
@@ -102,8 +101,8 @@ async def _page(path: str, *directives: str, asks_for_key: bool = True) -> web.R
 
 @cache
 def _build_page(path: str, directives: tuple[str, ...], asks_for_key: bool) -> tuple[bytes, str]:
-    """Return the HTML of a built-in page and its Content-Security-Policy. `asks_for_key` affects
-    only the API reference."""
+    """Return the HTML of a built-in web page and its Content-Security-Policy. If `asks_for_key` is
+    false, the API reference page hides its input for an API key."""
     html = file(path)
     if not asks_for_key:
         html = html.replace(b"<rapi-doc", b'<rapi-doc allow-authentication="false"', 1)

@@ -43,7 +43,8 @@ logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", is_stream=True, has_ranges=True, ignores_query=True, content_type="*/*")
 
 PAGE_FILE_BYTES_MAX = 64 << 20
-"""Size of inline base64 at which a page ends early. A page has at least one message."""
+"""Maximum total size of the base64 files in one page of messages. A page that would exceed it has
+fewer messages, but always at least one."""
 
 THREAD_ABOVE_BYTES = 64 << 10
 
@@ -70,10 +71,11 @@ _window = msgspec.json.Decoder(_Window).decode
     "GET", CONTEXT + "/files/{sha256}", READ, PATH, statuses=(200, 206, 304), errors=(404, 416)
 )
 async def get_file(call: Call, context_id: str, digest: bytes) -> web.StreamResponse:
-    """Download a file that a message of the context has.
+    """Download a file that is attached to a message of the context.
 
-    Images, audio, video and plain text have their media type. Other files are downloads, so that a
-    browser never runs them."""
+    Images, audio, video and plain text are served for display in a browser. Other files are served
+    as attachments, so that a browser never runs them.
+    """
     request = call.request
     found = await call.service.files.find_files(context_id, [digest])
     if not found:
@@ -155,21 +157,27 @@ async def _send_file(
 
 
 def window_keys(preview: TrialResult) -> set[str]:
-    """Return the keys that identify the file placeholders in the window of a policy preview."""
+    """Return the file keys in the window that a dry run of a policy produced. A file key is the
+    random string that marks the placeholders for a stored message's attached files."""
     if preview.window is UNSET or not may_have_files(preview.window):
         return set()
     return file_keys(map(bytes, _window(preview.window).messages))
 
 
 def with_window(preview: TrialResult) -> TrialResult:
-    """Mark the window of a policy preview as encoded JSON, so that it is not encoded twice."""
+    """Return the result of a policy's dry run with its window, which is already JSON, wrapped so
+    that the response does not encode it twice."""
     window = preview.window and pre_encoded(preview.window)
     return msgspec.structs.replace(preview, window=window)
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
-    """Return the keys that identify file placeholders in a message's metadata, where frameworks may
-    keep files. `json` is `{"seq", "metadata"}`."""
+    """Return the keys needed to find file placeholders in a message's metadata, given as the JSON
+    `{"seq", "metadata"}`.
+
+    Agent frameworks may put files in metadata. Each is stored as a placeholder that is marked with
+    a random key, which this reads from the stored message.
+    """
     if SIGN.encode() not in json:
         return set()
     page = await service.reads.page(context_id, _numbered(json).seq, 1, False, None, True)
@@ -199,8 +207,8 @@ def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> 
 async def media_response(
     call: Call, context_id: str, json: bytes, keys: Collection[str], media: str = "inline"
 ) -> web.Response:
-    """Build a response from JSON with stored messages. Their files are inlined or referenced, as
-    `media` says."""
+    """Build a response from JSON that contains stored messages. Their attached files are included
+    as base64 if `media` is "inline", or as download paths if it is "reference"."""
     if keys:
         json = await json_for_clients(json, keys, context_id, media)
         if inline_bytes(json, keys):
@@ -211,8 +219,8 @@ async def media_response(
 async def window_with_files(
     call: Call, context_id: str, pieces: Sequence[bytes], keys: Collection[str]
 ) -> web.Response:
-    """Build a response from the encoded pieces of a window, with any files inlined. Raises an
-    `ApiError` if a file cannot be read."""
+    """Build a response from the chunks of a window's JSON, with the messages' attached files
+    included as base64. Raises an `ApiError` if a file cannot be read."""
     if not (keys and any(inline_bytes(piece, keys) for piece in pieces)):
         return call.respond_in_pieces(pieces)
     return await inline_response(call, [(context_id, piece) for piece in pieces], keys)
@@ -221,9 +229,13 @@ async def window_with_files(
 async def inline_response(
     call: Call, pieces: Sequence[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
-    """Stream JSON while replacing its file placeholders by base64. `pieces` are pairs of a context
-    id and JSON whose file keys are already removed. Raises an `ApiError` if a file cannot be
-    read."""
+    """Build a response that streams JSON, and replaces the placeholder of each attached file by the
+    file's base64. Raises an `ApiError` if a file cannot be read.
+
+    `pieces` are pairs of a context id and a chunk of JSON. `keys` are the random strings that mark
+    the placeholders. The caller must already have removed the message fields that hold those
+    strings.
+    """
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
 
@@ -259,8 +271,8 @@ async def exported(
 
 
 def message_as(message: bytes, format: str) -> bytes:
-    """Convert a stored message to an SDK's format. Returns the JSON `{"seq", "messages"}`, with
-    `revision` if the message has grown."""
+    """Convert a stored message to an SDK's format. Returns the JSON `{"seq", "messages"}`, plus
+    `revision` if the message was saved repeatedly while it streamed."""
     return msgspec.json.encode(shown(msgspec.json.decode(message), format))
 
 
@@ -273,8 +285,12 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 async def json_for_clients(
     json: bytes, keys: Collection[str], context_id: str, media: str
 ) -> bytes:
-    """Remove the internal file keys from JSON with stored messages. File placeholders become paths
-    if `media` is "reference", and otherwise stay for the caller to inline."""
+    """Prepare the JSON of stored messages for a client, by removing the internal fields that
+    identify the placeholders of attached files.
+
+    If `media` is "reference", each placeholder becomes a download path. Otherwise the caller must
+    still replace the placeholders by base64.
+    """
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:
         return await in_thread(for_clients, json, keys, references_to)

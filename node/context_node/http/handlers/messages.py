@@ -143,8 +143,10 @@ async def erase_message_by_id(call: Call, context_id: str, message_id: str) -> E
 async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse:
     """Erase a message for good.
 
-    Its seq stays as a tombstone. Its text leaves all windows, the summaries that covered it, its
-    files and the archive. Forks keep their copies; the response lists them. A retry is safe."""
+    An empty tombstone keeps its seq. Its text is removed from all windows, from summaries and from
+    the Postgres archive, and its files are erased too. Contexts that were forked from this one keep
+    their copies, and the response lists them. A retry is safe.
+    """
     return await _erase(call, context_id, seq)
 
 
@@ -165,7 +167,9 @@ async def patch_message_metadata(
 ) -> web.Response:
     """Change a message's metadata by a JSON merge patch (RFC 7396).
 
-    The window stays as it is. The body is as for a context's metadata."""
+    Send `{"metadata": patch}`, or the patch itself as `application/merge-patch+json`. The window
+    does not change.
+    """
     return await _patch(call, context_id, seq, checked_patch(call, body, key))
 
 
@@ -175,7 +179,9 @@ async def patch_message_metadata_by_id(
 ) -> web.Response:
     """Change the metadata of the message with this id.
 
-    The window stays as it is. The body is as for a context's metadata."""
+    Send a JSON merge patch (RFC 7396) as `{"metadata": patch}`, or by itself as
+    `application/merge-patch+json`. The window does not change.
+    """
     patch = checked_patch(call, body, key)
     seq = await call.service.reads.find_seq(context_id, message_id)
     return await _patch(call, context_id, seq, patch)
@@ -197,7 +203,8 @@ async def unpin_message(call: Call, context_id: str, seq: int) -> VersionRespons
 async def hide_message(call: Call, context_id: str, seq: int) -> VersionResponse:
     """Hide a message from the model.
 
-    It stays in the history, but no window has it or a summary of it, and recall leaves it out."""
+    The message stays in the history, but windows no longer contain it, summarize it or quote it.
+    """
     return VersionResponse((await call.service.writes.hide(context_id, seq, True)).version)
 
 
@@ -221,8 +228,9 @@ async def clear_context(
 async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hits:
     """Search the history of a context.
 
-    It finds text, calls and results, also of messages that have left the window or are only in the
-    archive."""
+    The search covers text, tool calls and tool results, even in messages that are no longer in the
+    window or are stored only in the Postgres archive.
+    """
     branch = _shown_branch(query)
     if query.scope:
         return await call.service.other_contexts.search_scope(context_id, query.q, query.limit)
@@ -233,8 +241,9 @@ async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hit
 async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[str, str]) -> Hits:
     """Search the histories of many contexts.
 
-    `prefix` and `metadata.KEY=VALUE` select them as for a list. It searches the active branch of
-    each, and no deleted context."""
+    Select the contexts by an id `prefix` or by `metadata.KEY=VALUE`. Deleted contexts are skipped,
+    and so are inactive branches, such as the old version of an edited message.
+    """
     prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return Hits([], True, "off")
@@ -260,8 +269,11 @@ def _page_start(query: PageQuery) -> tuple[int | None, bool]:
 
 
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
-    """Prepare messages for the model of another chat, by masking secrets and removing the results
-    of history tools. `before` is the text that precedes the messages."""
+    """Redact messages that a model wants to read from another chat of the same user.
+
+    Secrets are masked, and tool results that quote chat history are replaced by a note. `before` is
+    the text that precedes the messages, in case a secret begins there.
+    """
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]
     _, *safe_texts = all_masked([before, *texts])
@@ -276,8 +288,8 @@ def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
 
 
 def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
-    """Return the branch of the history that a query selects. Raises `InvalidRequest` if it has both
-    `through` and `branch`."""
+    """Return which branch of an edited chat to read: the seq in the query's `through`, or else its
+    `branch`, such as "active". Raises `InvalidRequest` if both are given."""
     if query.through is not None and query.branch != "active":
         raise InvalidRequest("Give either through or branch, not both.", field="through")
     return query.through or query.branch

@@ -79,7 +79,9 @@ async def get_policy(call: Call, name: str) -> NamedPolicyView:
 async def delete_policy(call: Call, name: str) -> None:
     """Delete a policy.
 
-    Contexts that use the policy keep their copy. New references to it are rejected."""
+    Contexts that already use the policy continue with their own copy of it. Other contexts can no
+    longer select it.
+    """
     await call.service.policies.delete_policy(name)
 
 

@@ -54,10 +54,12 @@ _KEPT_PROFILES = (
     body_bytes_max=lambda limits: limits.metadata_bytes_max,
 )
 async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
-    """Purge all contexts of a user, with the profiles that no other context uses.
+    """Permanently erase all contexts of a user.
 
-    Safe to repeat. One request takes about 1,000 contexts; 202 means that more are left. The key
-    needs the scopes `read` and `write`."""
+    The facts remembered about the user (the profile) are erased too, unless other contexts still
+    use them. One request erases about 1,000 contexts, and 202 means that more are left. A retry is
+    safe. The API key needs the scopes `read` and `write`.
+    """
     auth.require(call.identity, Scope.READ, "An erasure by prefix or metadata")
     details = call.request[DETAILS]
     details.is_recorded = not body.dry_run
@@ -119,7 +121,9 @@ async def export_contexts(
 async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
     """List erasures and administrative calls, the newest first.
 
-    A key with a prefix needs the scope `read`, and gets the events of the keys with its prefix."""
+    An admin key sees all events. A tenant's API key needs only the scope `read`, and sees the
+    events that its tenant's keys caused.
+    """
     if query.context_id:
         auth.check_context(call.identity, query.context_id)
     wanted = AuditFilter(
@@ -180,8 +184,8 @@ def _page_start(cursor: str, check: str) -> PageStart:
 
 
 async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncIterator[bytes]:
-    """Yield the export line of one context in chunks. Yields nothing if the context was purged
-    after it was selected."""
+    """Yield one context with all its messages as a single line of JSON, in chunks. Yields nothing
+    if the context was permanently deleted after the export listed it."""
     try:
         view = await call.service.reads.get_context(context_id)
         chunks = exported(call.service, context_id, True, "parts", "inline")

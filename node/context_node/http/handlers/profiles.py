@@ -1,4 +1,5 @@
-"""Handlers for a user's profile. A request names the user, or a context of that user."""
+"""Handlers for a user's profile, the facts that are remembered across all of that user's chats. A
+request identifies the user by a metadata field, or by one of the user's contexts."""
 
 from context_node.http import auth
 from context_node.http.calls import Call
@@ -16,8 +17,10 @@ routes = Routes("Profiles", errors=WRITE_ERRORS)
 async def get_profile(call: Call, query: ProfileQuery, filters: dict[str, str]) -> Profile:
     """List what is remembered about a user.
 
-    A new context of that user opens with exactly these entries. Name the user as
-    `metadata.KEY=VALUE`, where KEY is the scope of the recall, or by a `context`."""
+    The window of each new chat of the user begins with these facts. Identify the user by one of
+    their contexts (`context`), or by the metadata field that the policy's `recall.scope` names,
+    such as `metadata.user=42`.
+    """
     profile_id = (await _scope(call, query, filters))[0].profile_id
     return Profile(profile_id, await call.service.profiles.entries(profile_id), PROFILE_CHARS_MAX)
 
@@ -28,11 +31,12 @@ async def get_profile(call: Call, query: ProfileQuery, filters: dict[str, str]) 
 async def remember(
     call: Call, query: ProfileQuery, filters: dict[str, str], body: EntryBody
 ) -> ProfileEntry:
-    """Add an entry to a user's profile, or replace entries.
+    """Remember a fact about a user, or correct earlier facts.
 
-    The `context`, if given, is recorded as a source of the entry. The entry also inherits the
-    sources of the entries that it replaces, and those sources are no longer quoted in other
-    contexts. A retry is safe. The key needs the scopes `read` and `write`.
+    The fact becomes an entry of the user's profile. Give `context` to record which chat it came
+    from. With `replaces`, the new entry takes over the sources of the old entries, and those
+    passages are no longer quoted in the user's other chats, so that an outdated fact does not
+    return. A retry is safe. The API key needs the scopes `read` and `write`.
     """
     auth.require(call.identity, READ, "A change of a profile")
     if not (text := " ".join(body.text.split())):
@@ -45,10 +49,12 @@ async def remember(
 
 @routes.add("DELETE", "/v1/profile/{seq}", WRITE, HANDLER)
 async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, str]) -> None:
-    """Erase an entry of a user's profile.
+    """Forget a fact about a user.
 
-    The entry is removed from all windows. The chats in which it was written, and the given
-    `context`, are no longer quoted in other contexts, up to the end of the turns concerned.
+    The entry is erased from the user's profile and from all windows. So that the fact does not
+    return, the user's other chats can no longer quote the chats that it came from, up to the end of
+    the turn in which it was saved. The same applies to the chat `context`, if given, up to its
+    current turn.
     """
     scope, asking = await _scope(call, query, filters)
     await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())

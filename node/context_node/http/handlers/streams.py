@@ -1,12 +1,11 @@
-"""Live streams of a context, as WebSocket or Server-Sent Events on one route.
+"""Streams a context's events, such as new messages, over WebSocket or Server-Sent Events.
 
-A stream pulls frames from its subscription when the memory budget has room, and writes them in
-pieces. The files of a frame are read while it is written. If the client does not read, the stream
-stops pulling, and is closed after `stream_write_timeout_s`.
+A stream fetches events (frames) only when the node has memory for them, and writes large events and
+their files in chunks. If the client stops reading, the stream stops fetching, and is closed after
+`stream_write_timeout_s`.
 
-Invariants: a stream always releases its slot and its subscription. Only frames with a seq have an
-`id:`. A client that is still connected receives the reason when its stream ends, unless that is in
-the middle of a server-sent event.
+A stream always releases its resources when it ends, and tells a connected client why, unless a
+server-sent event is half written. Only events with a seq have an `id:`.
 """
 
 import asyncio
@@ -47,17 +46,17 @@ MISSING_POLL_S = 1.0
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
-"""Size from which a frame is written in several pieces."""
+"""A stream event of at least this size is written to the socket in several chunks."""
 COPIES = 3
-"""The number of copies of a message in memory while it is sent: as stored, converted to the
-client's format, and split at its files."""
+"""The factor by which to multiply a message's size to estimate the memory for streaming it. The
+message is held three times: as stored, in the client's format, and as chunks."""
 
 Send = Callable[[bytes, bool], Awaitable[None]]
 """A function that writes one piece of a stream event, and waits while the socket is full. The flag
 marks the last piece."""
 Envelope = Callable[[Frame | None], tuple[bytes, bytes]]
-"""A function that returns the bytes to write before and after an event's data. None stands for a
-heartbeat."""
+"""A function that returns the WebSocket or SSE framing for a stream event: the bytes to write
+before and after its data. Pass None to get a heartbeat."""
 
 
 @routes.add(
@@ -101,7 +100,11 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
 
 @routes.add("POST", CONTEXT + "/stream-ticket", READ, PATH, statuses=(201,), errors=(404,))
 async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
-    """Create a short-lived ticket for one stream, for clients that cannot set headers."""
+    """Create a short-lived ticket for one stream, for clients that cannot set headers.
+
+    A browser's `EventSource` cannot send an API key, so it sends this signed token as `?ticket=`
+    instead.
+    """
     try:
         incarnation = await _incarnation(call.service, context_id)
     except ContextNotFound:
@@ -112,11 +115,12 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
 
 
 class _Source:
-    """Supplies the events of one stream in the client's format, with their files. It also ends the
-    stream when its ticket runs out.
+    """Supplies the events of one live stream, converted to the client's format and with their
+    files. If the stream was opened with a temporary token (a ticket), it ends when the token runs
+    out.
 
-    It waits for a context that does not exist yet, because a web page may open the stream of a new
-    chat before the first message.
+    If the context does not exist yet, the stream waits for it, because a web page may connect to a
+    new chat before its first message.
     """
 
     def __init__(
@@ -132,7 +136,9 @@ class _Source:
         self._subscription: FrameSource | None = None
 
     async def open(self, cursor: int) -> None:
-        """Subscribe if the context exists. Raises `ContextNotFound` if it was purged."""
+        """Subscribe to the context's events after the seq `cursor`. Does nothing if the context
+        does not exist yet, and raises `ContextNotFound` if it existed but was permanently
+        deleted."""
         try:
             await self._check_incarnation()
             subscription = await self._service.streams.subscribe(
@@ -201,13 +207,15 @@ class _Source:
         return frame
 
     async def _check_incarnation(self) -> None:
-        """Bind the stream's ticket to the current context, so that it cannot read a later context
-        with the same id. Raises `ContextNotFound` if the context is missing or was replaced."""
+        """Check that the stream's access token (its ticket) belongs to this very context, and not
+        to an erased one that had the same id. Raises `ContextNotFound` otherwise, or if the context
+        is missing."""
         if self._ticket is None:
             return
         present = await _incarnation(self._service, self._context_id)
         if self._ticket.incarnation not in (None, present):
             raise ContextNotFound("The context of this ticket was purged.", id=self._context_id)
+        # A ticket that was issued before the context existed is bound to the context from now on.
         self._ticket = replace(self._ticket, incarnation=present)
 
 
@@ -216,8 +224,8 @@ async def _incarnation(service: Service, context_id: str) -> int:
 
 
 def _cursor(request: web.Request, query: StreamQuery) -> int:
-    """Return the last seq that the client has seen. `Last-Event-ID` overrides the parameter,
-    because a browser that reconnects sends it with the old URL."""
+    """Return the seq after which a stream starts. The `Last-Event-ID` header overrides the URL's
+    `cursor`, because a reconnecting browser reuses its original URL."""
     last = seq_in(request.headers.get("Last-Event-ID", ""))
     if not last:
         return query.cursor
@@ -244,6 +252,7 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.S
         nonlocal opcode
         if socket.closed:
             raise ConnectionResetError
+        # aiohttp may send a ping or a close frame between two fragments, which RFC 6455 allows.
         await writer.write(websocket_fragment(opcode, piece, is_last))
         opcode = WSMsgType.TEXT if is_last else WSMsgType.CONTINUATION
         await writer.drain()
@@ -294,8 +303,8 @@ async def _follow_by_events(
 
 
 async def _pump(call: Call, slot: Slot, source: _Source, send: Send, envelope: Envelope) -> str:
-    """Write frames until the stream ends. Returns the reason. Raises `CancelledError` if the client
-    disconnected."""
+    """Send events to the client until the stream ends, and return why it ended. Raises
+    `CancelledError` if the client disconnected."""
     try:
         if slot.stop_reason:
             return slot.stop_reason  # The slot was stopped before it had a task to cancel.
@@ -343,7 +352,8 @@ async def _pump_frames(call: Call, source: _Source, send: Send, envelope: Envelo
 
 
 async def _write(source: _Source, frame: Frame | None, send: Send, envelope: Envelope) -> None:
-    """Write a frame, or a heartbeat for None, in pieces of less than twice `PIECE_BYTES`."""
+    """Send one stream event, or a heartbeat if `frame` is None. A large event is sent in chunks,
+    each smaller than twice `PIECE_BYTES`."""
     unsent, ending = envelope(frame)
     if frame is not None:
         async with aclosing(source.data(frame)) as pieces:
@@ -366,8 +376,8 @@ def websocket_envelope(frame: Frame | None) -> tuple[bytes, bytes]:
 
 
 def websocket_fragment(opcode: WSMsgType, payload: bytes, is_last: bool) -> bytes:
-    """Encode one fragment of a WebSocket message (RFC 6455, sections 5.2 and 5.4), because aiohttp
-    can send only whole messages. Its ping and close frames may come between two fragments."""
+    """Encode one fragment of a WebSocket message (RFC 6455, sections 5.2 and 5.4). This lets us
+    send a large message in chunks, which aiohttp cannot do."""
     first, size = is_last << 7 | opcode, len(payload)
     if size < 126:
         return struct.pack("!BB", first, size) + payload

@@ -25,7 +25,8 @@ ROWS_MAX = 100
 async def get_usage(call: Call, query: UsageQuery) -> UsageResponse:
     """Sum the tokens that models have billed, by day, by model and by key.
 
-    A key with a prefix gets only those of its tenant."""
+    A tenant's API key sees only that tenant's usage.
+    """
     days, sums = await call.service.ledger.usage(query.days, call.identity.prefix)
     keyring = call.environment.access.keyring
     names = {key.key_id: key.name for key in keyring.identities()} if keyring else {}

@@ -1,4 +1,5 @@
-"""Handlers for the window: read it, replace messages in it, and correct its size."""
+"""Handlers that read a context's window, replace messages in it with a summary, and correct its
+estimated token count with the provider's real count."""
 
 import msgspec
 from aiohttp import web
@@ -45,8 +46,9 @@ _COMPACT = msgspec.json.Decoder(CompactBody)
 async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Response:
     """Read the window, the input for the model.
 
-    Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. With `base`, the
-    response has only what is new."""
+    Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. If you have kept
+    an earlier window, name it in `base` to get only the changes.
+    """
     window = await call.service.windows.window(context_id, _read(call, query))
     return await _window_response(call, context_id, query, window)
 
@@ -125,7 +127,10 @@ async def _window_response(
 
 @routes.add("POST", CONTEXT + "/compact", WRITE, PATH, body=CompactBody)
 async def compact_context(call: Call, context_id: str, key: str | None) -> VersionResponse:
-    """Replace messages of the window."""
+    """Replace messages of the window, for example with your own summary.
+
+    The stored history keeps the original messages.
+    """
     limits = call.limits
     upload = await read_upload(call, context_id, is_replacement=True)
     body, is_repaired = parsing.decode_repaired(upload.json, _COMPACT, limits.json_depth_max)
@@ -164,8 +169,8 @@ async def report_usage(
 
 
 def _covers(body: CompactBody) -> tuple[int, int] | None:
-    """Validate a compaction request, and return the first and last seq in its `covers`, or None.
-    Raises an `ApiError` for fields that cannot be combined."""
+    """Return the first and last seq of the messages that a request wants to replace in the window,
+    or None if it gives no such range. Raises an `ApiError` for fields that cannot be combined."""
     if body.rebuild:
         for name in ("replacement", "covers", "through_seq", "replace_system", "if_incarnation"):
             if getattr(body, name) is not None:

@@ -50,8 +50,9 @@ Total = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The policy for compacting the window: either a `strategy` with its `config` and `recall`,
-    or `ref`, the name of a policy. With `recall`, the strategy is `auto` by default."""
+    """The policy that decides what a full window leaves out. Give either `ref`, the name of a
+    stored policy, or a `strategy` with its `config`. Without `ref`, you can add `recall`, which
+    brings relevant old messages back; the strategy then defaults to `auto`."""
 
     strategy: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
     config: JsonObject | None = None
@@ -60,10 +61,13 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings that apply to one request. Omitted fields come from the context. If the request
-    creates the context, they become its settings. `instructions` and `tools` count against the
-    budget and come with each window; `null` selects those of the named policy. `default_metadata`
-    adds missing metadata fields. These fields and `retention` persist after the request."""
+    """Settings for one request, such as the model and the token budget. Omitted fields come from
+    the context. If the request creates the context, the context keeps these settings.
+
+    `instructions` (the system prompt) and `tools` are part of each window and count against its
+    budget; `null` selects those of the named policy. Two fields always have a lasting effect:
+    `retention`, and `default_metadata`, which adds the metadata fields that the context lacks.
+    """
 
     token_budget: Budget | None = None
     trigger_ratio: Ratio | None = None
@@ -94,10 +98,12 @@ class ContextBody(SettingsBody, frozen=True):
     recount: bool | None = None
     """Count the window's tokens again, even for messages whose counts the client supplied."""
     follow_policy: bool | None = None
-    """Drop the context's own budget and ratios, so that those of its policy apply."""
+    """Remove the context's own `token_budget`, `trigger_ratio` and `target_ratio`, so that its
+    policy's values apply."""
     withheld_seq: Count | None = None
-    """Never quote messages in the user's other contexts, up to the end of the turn that contains
-    this seq. This cannot be undone. Imports use it."""
+    """Keep this chat's earlier messages from being quoted in the user's other chats. It covers
+    everything up to the end of the question and answer that contain this seq, and cannot be undone.
+    Imports use it to restore an exported value."""
 
 
 class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -108,8 +114,8 @@ class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The window that an append returns. The fields are the parameters of a read of the window.
-    The key also needs the scope `read`."""
+    """Asks an append to also return the new window. The fields mean the same as the parameters of
+    `GET /v1/contexts/{id}/context`. The API key also needs the scope `read`."""
 
     format: Format | None = None
     model: Annotated[str, Meta(max_length=200)] | None = None
@@ -122,10 +128,13 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
 
 
 class AppendBody(CallBody, frozen=True):
-    """The messages to append: either `message`, or `messages` for an atomic batch. By default they
-    continue the active branch. They start a new branch after the message `parent` (0 for the
-    beginning), or as an alternative to the message `replaces`. Both take a seq or a message id.
-    `settings` are applied first."""
+    """The messages to append: either `message`, or `messages` for an atomic batch. `settings` are
+    applied first.
+
+    By default the messages go at the end of the chat. To edit or regenerate a message, name it in
+    `replaces`, or name the message to continue from in `parent` (0 for the beginning). Both take a
+    seq or a message id, and keep the old messages on another branch.
+    """
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
     messages: Batch | None = None
@@ -133,16 +142,17 @@ class AppendBody(CallBody, frozen=True):
     if_seq: Count | None = None
     """Append only if the context's `last_seq` has this value."""
     window_version: Count | None = None
-    """The `version` of the window that the model answered. It is kept with the messages of role
-    `assistant`."""
+    """The `version` of the window that was sent to the model. It is stored with the appended
+    assistant messages, so that you can later look up what the model saw."""
     window: WindowBody | None = None
     parent: MessageName | None = None
     replaces: MessageName | None = None
 
 
 class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects the new active branch by one seq or message id. The branch ends at `head`, at the
-    parent of `before`, or at the newest descendant of `through`. If given, `if_seq` must equal the
+    """Selects which branch of an edited chat becomes active. Give a seq or message id in one of
+    three fields: `head` ends the branch at that message, `before` ends it just before that message,
+    and `through` continues to that message's newest descendant. If given, `if_seq` must equal the
     context's `last_seq`."""
 
     head: MessageName | None = None
@@ -153,20 +163,22 @@ class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClearBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`through` is the seq or the id of the last message to hide; by default the newest."""
+    """A request to hide the earlier messages of a chat from the model. `through` is the seq or id
+    of the last message to hide, by default the newest."""
 
     through: MessageName | None = None
 
 
 class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request for a lease. `seq` is the question, or the newest message that answers it."""
+    """A request for a lease, the lock that lets only one worker answer a question. `seq` is the seq
+    of the question, or of the newest message that answers it."""
 
     seq: Count = 0
 
 
 class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to stop answers. `seq` selects one unfinished answer; by default all in the context
-    stop."""
+    """A request to stop answers that are still streaming. `seq` selects one answer; without it, all
+    of the context's unfinished answers stop."""
 
     seq: Seq | None = None
 
@@ -187,11 +199,13 @@ class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A new context that begins with the history of another one."""
 
     seq: Count | None = None
-    """The last message of the fork. The default is the last one of the active branch."""
+    """The seq of the last message to copy into the new context. By default the whole active branch
+    is copied."""
     id: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     """The id of the fork. By default one is generated."""
     prefix: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """The beginning of a generated id. The default is the API key's prefix."""
+    """The text with which the new context's generated id begins. The default is the id prefix to
+    which the API key is restricted."""
     metadata: MetadataObject | None = None
     """The metadata of the fork. By default it is copied from the original context."""
 
@@ -208,15 +222,16 @@ class UsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     usage: JsonObject
     """`usage` of the provider's response, or `{"input_tokens": N}`."""
     used_tokens: Tokens | None = None
-    """`used_tokens` of the window that was sent. The default is that of the present window."""
+    """The store's own token count (`used_tokens`) for the window that was sent to the model, to
+    compare with the provider's count. By default the current window's count is used."""
 
 
 class EntryBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A new entry of a profile."""
+    """A fact to remember about a user across all of their chats."""
 
     text: Annotated[str, Meta(max_length=ENTRY_CHARS_MAX)]
     replaces: Annotated[list[Seq], Meta(max_length=100)] = []
-    """The ids of the entries that the new entry corrects or merges. They are erased."""
+    """The ids of the remembered facts that this fact corrects or merges. They are erased."""
 
 
 class CallUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -230,8 +245,9 @@ class CallUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A manual compaction of the window. `replacement` replaces the range `covers`, or everything
-    up to `through_seq`, or the whole window. `rebuild` builds the window again from the history."""
+    """A request to replace messages in the window with the messages in `replacement`, such as your
+    own summary. Select the old messages with `covers` or `through_seq`; by default the whole window
+    is replaced. Alternatively, `rebuild` builds the window again from the history."""
 
     replacement: (
         Annotated[list[msgspec.Raw], Meta(extra_json_schema={"x-items": MESSAGE})] | None
@@ -268,8 +284,9 @@ class NamedPolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A conversation, and settings to try on it: either the id of a stored `context`, or
-    `messages`. Omitted settings are those of the context, or of a new one."""
+    """A request to try a policy on a conversation without changing anything. Give the conversation
+    as the id of a stored `context`, or as `messages`. Omitted settings come from that context, or
+    from the defaults."""
 
     context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     messages: Batch | None = None
@@ -288,8 +305,8 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects the contexts that have the `prefix` and all values of `metadata`. At least one of
-    the two is required."""
+    """Selects the contexts to erase: those whose id begins with `prefix` and whose metadata has all
+    values of `metadata`. At least one of the two is required."""
 
     prefix: Prefix = ""
     metadata: Annotated[dict[str, str | int | float | bool], Meta(max_length=32)] = {}
@@ -305,7 +322,7 @@ class BeginBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BackupBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A complete backup. Times are Unix milliseconds."""
+    """A report that a backup has finished, with its name and size. Times are Unix milliseconds."""
 
     name: Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,256}$")]
     started_at_ms: Time
@@ -316,8 +333,9 @@ class BackupBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClusterBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Changes to the cluster. Omitted fields keep their values. `replication_factor` is odd.
-    `feature_level` can only increase, and every node must support it."""
+    """Changes to the cluster. Omitted fields keep their values. `replication_factor` must be odd.
+    `feature_level` turns on a new release's features after an upgrade; it can only increase, and
+    every node must support it."""
 
     replication_factor: Annotated[int, Meta(ge=1, le=9)] | None = None
     feature_level: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
@@ -325,8 +343,8 @@ class ClusterBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Changes to a node. Omitted fields keep their values. A removed node cannot return with the
-    same number."""
+    """A request to cordon, drain or remove a node. Omitted fields keep their values. A removed node
+    can rejoin only as a new node."""
 
     cordoned: bool | None = None
     draining: bool | None = None
@@ -340,7 +358,8 @@ class LearnerBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MembersBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Replica ids: `promote` turns learners into voters, `remove` removes replicas."""
+    """A change to a shard's Raft membership. `promote` lists the ids of the learners that become
+    voters, and `remove` the ids of the replicas to remove."""
 
     promote: Annotated[list[ReplicaId], Meta(max_length=9)] = []
     remove: Annotated[list[ReplicaId], Meta(max_length=9)] = []
@@ -348,8 +367,9 @@ class MembersBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClockBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to reset timestamps. `now_ms` is the caller's time in Unix milliseconds, and the
-    node refuses the request if its own clock disagrees."""
+    """A request to repair timestamps that a wrong clock has set in the future. `now_ms` is the
+    caller's time in Unix milliseconds, and the node refuses the request if its own clock
+    disagrees."""
 
     now_ms: Annotated[int, msgspec.Meta(ge=0, le=2**47)]
 

@@ -18,8 +18,8 @@ Format = Annotated[
         extra_json_schema={"enum": list(FORMATS)},
     ),
 ]
-"""The name of a message format. `parsing.check_format` validates it, so that the error can list the
-formats."""
+"""The name of a message format, such as `openai`. It is a plain string that `check_format`
+validates, so that the error can list the valid names."""
 Branches = Annotated[
     Literal["active", "visible", "all"],
     Meta(
@@ -47,17 +47,19 @@ ResultLimit = Annotated[int, Meta(ge=1, le=100, description="Maximum number of r
 
 
 class NoQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A route without parameters."""
+    """The query type of routes that take no query parameters. Parsing rejects any parameter."""
 
 
 class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     consistency: Literal["linearizable", "local"] = "linearizable"
     min_version: Count | None = None
-    """With `consistency=local`, wait until the replica has this version."""
+    """With `consistency=local`, the node reads its own replica, which may lag. It then waits until
+    the context has at least this version."""
 
     @property
     def local(self) -> int | None:
-        """The minimum version of a local read, or None for a linearizable read."""
+        """The context version that this node's replica must have reached, if the client allows a
+        possibly stale local read. None if the read must be linearizable."""
         return (self.min_version or 0) if self.consistency == "local" else None
 
 
@@ -78,21 +80,22 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The model to set if this request creates the context."""
     model_family: ModelFamily | None = None
     recall: bool | None = None
-    """Recall earlier messages. By default the policy decides."""
+    """Whether to search for old messages that are relevant to the new question, and quote them in
+    the window. By default the policy decides."""
 
 
 class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ending: Interruption | None = None
-    """Why the answer was not finished. If no text was saved, an empty message records the
-    ending."""
+    """Why the answer was not finished. The reason is stored with the partial answer, or in an empty
+    message if no text was saved."""
     seq: Count = 0
     """The seq of the question, or of the newest message that answers it."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     check_key: bool = True
-    """With `false`, accept a policy even if the nodes do not have the key file for its endpoint
-    yet."""
+    """Whether to check that the nodes have the secret key that the policy names for its summary
+    model or webhook. Use `false` to store the policy before that key is deployed."""
 
 
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -102,7 +105,8 @@ class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class KeyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     usage: bool = True
-    """With `false`, omit `usage`, so that the node can respond without its disk or other nodes."""
+    """Whether to report how much data is stored for the API key. With `false`, the node can respond
+    without reading its disk or asking other nodes."""
 
 
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -129,8 +133,9 @@ class PageQuery(MessageQuery, frozen=True):
     branch: Branches = "active"
     through: Through | None = None
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """Read the visible messages of this other context instead, provided that the policy's recall
-    scope includes it. Use it for context ids that a model has chosen."""
+    """The id of another chat of the same user, to read instead of this one. The request fails
+    unless the policy's `recall.scope` links the two chats, so it is safe to pass an id that a model
+    has chosen. Hidden messages are left out."""
 
 
 class TailQuery(MessageQuery, frozen=True):
@@ -143,18 +148,20 @@ class TailQuery(MessageQuery, frozen=True):
 
 class WindowQuery(MessageQuery, frozen=True):
     budget_tokens: Budget | None = None
-    """Smaller budget for this read only."""
+    """A smaller token budget for the window, for this read only."""
     if_version: Count | None = None
-    """Return 409 if the version is different."""
+    """Respond with 409 unless the window has this version."""
     at_version: Count | None = None
     """The window as it was at this version: what a model saw then."""
     nearest: Literal["earlier", "later"] | None = None
     """If `at_version` is no longer available, read the nearest earlier or later version instead."""
     explain: bool = False
-    """Add `explanation`: what became of each message, and why."""
+    """Add the field `explanation`, which says for each message whether the window kept, changed or
+    dropped it, and why."""
     segments: bool = True
-    """With `false`, `segments` is empty, and `omitted` lacks the messages that never were in the
-    window. A patch then does not grow with the gaps in the history."""
+    """Whether to list which ranges of the history the window covers. With `false`, `segments` is
+    empty, and `omitted` skips messages that were never in the window. That keeps responses small in
+    chats with many edits or hidden messages."""
     cache_marks: bool = True
     """With `false`, the node adds no prompt cache breakpoints. Your own are kept."""
     model: Annotated[str, Meta(max_length=200)] | None = None
@@ -166,12 +173,14 @@ class WindowQuery(MessageQuery, frozen=True):
 
 class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     branch: Literal["active", "all"] | None = None
-    """The branches to export. The default is `all` for the format `parts`, and otherwise
-    `active`."""
+    """Whether to export only the current version of the chat (`active`), or also the messages that
+    were edited or regenerated (`all`). The default is `all` in the store's own format `parts`, and
+    otherwise `active`."""
     format: Format = "parts"
     media: Media = "inline"
     omitted: bool = False
-    """Include a tombstone for each message that a fork left out, so that no seq is missing."""
+    """Whether to fill gaps in the seqs with empty placeholder messages. A forked context has such
+    gaps where messages of the original were not copied."""
 
 
 class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -181,7 +190,8 @@ class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Format = "parts"
     media: Media = "inline"
     ticket: Annotated[str, Meta(max_length=512)] | None = None
-    """A stream ticket instead of an API key."""
+    """A short-lived token from `POST /v1/contexts/{id}/stream-ticket`, for browsers that cannot
+    send an API key in a header."""
 
 
 class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -190,8 +200,9 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     branch: Branches = "active"
     through: Through | None = None
     scope: bool = False
-    """Search all messages that the model may recall: the visible ones in this context and in the
-    other contexts of its recall scope. The user's newest message ranks last."""
+    """Also search the same user's other chats, as defined by the policy's `recall.scope`. This is
+    meant for a model's searches, so hidden messages are skipped, and the question that it is
+    answering ranks last."""
 
 
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -204,7 +215,8 @@ class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 class ProfileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
-    """The tenant's prefix, for an API key that can access several tenants."""
+    """The tenant to which the user belongs, as its id prefix, such as `acme:`. Only an API key that
+    can access several tenants needs it."""
     context: Prefix = ""
     """Select the user who owns this context, instead of giving `metadata.KEY=VALUE`."""
 
@@ -217,14 +229,14 @@ class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class UsageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     days: Annotated[int, Meta(ge=1, le=400)] = 30
-    """Number of days in UTC, of which today is the last."""
+    """The number of days that the report covers, up to and including today, in UTC."""
 
 
 class AuditQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     action: Name = ""
     """Only events with this action, such as `purgeContext` or `putPolicy`."""
     key_name: Name = ""
-    """The name of the API key."""
+    """Only events caused by the API key with this name."""
     request_id: Name = ""
     context_id: Name = ""
     """Only events about this context."""

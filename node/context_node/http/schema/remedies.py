@@ -19,7 +19,8 @@ _SYNONYMS = {
     "after": ("after_seq",),
     "query": ("q",),
 }
-"""Names from the clients and from other APIs, with the fields that they stand for."""
+"""Maps field names that users often send by mistake to the names that the HTTP API expects, for
+"Did you mean …?" hints."""
 
 _shape_of = cache(inspect.type_info)
 

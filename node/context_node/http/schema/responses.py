@@ -40,18 +40,22 @@ class MessageUsage(UsageSum, frozen=True):
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A part of a message. All parts have a `type`; the documentation lists the known types."""
+    """One piece of a message's content, such as a text, a file or a tool call. Its other fields
+    depend on its `type`."""
 
     type: Annotated[str, Meta(min_length=1)]
 
 
 class AppendResponse(msgspec.Struct, frozen=True):
-    """The result of an append. `seq` is the seq of the last message. Only batches have `first_seq`
-    and `last_seq`. `forced` means that messages had to leave the window to keep the budget,
-    although the policy leaves compaction to others. `repaired` means that a text had half a
-    surrogate pair, which is now U+FFFD. Only appends with `create=true` have `token_budget` and
-    `tokenizer`. An append that asked for the window has `window`, or `window_error` if only the
-    append has succeeded."""
+    """The result of an append. `seq` is the seq of the last appended message. Some fields appear
+    only in certain cases:
+
+    - `first_seq` and `last_seq`: a batch was appended.
+    - `token_budget` and `tokenizer`: the request had `create=true`.
+    - `window`: the request asked for the window. `window_error` replaces it if that read failed.
+    - `forced`: the window was full before a summary arrived, so the node dropped messages from it.
+    - `repaired`: a text had half a UTF-16 surrogate pair, which was replaced by U+FFFD.
+    """
 
     seq: Seq
     version: Version
@@ -66,10 +70,13 @@ class AppendResponse(msgspec.Struct, frozen=True):
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     window_error: "Problem | UnsetType" = UNSET
     lease: LeaseStatus | UnsetType = UNSET
-    """The status of the lease in `Context-Lease`. It is missing if only the append succeeded."""
+    """The status of the lease, the lock on answering a question, that the request named in its
+    `Context-Lease` header. It is missing if the messages were appended but the lease could not be
+    updated."""
     page: "MessagesResponse | UnsetType" = UNSET
-    """With `Prefer: return=representation`: the stored messages of all branches, from the first
-    appended one on. It is missing if they have files or cannot be read now."""
+    """The appended messages as they were stored, and any later messages on any branch. Ask for them
+    with `Prefer: return=representation`. The field is missing if the messages have files or cannot
+    be read now."""
 
 
 class StopResponse(msgspec.Struct, frozen=True):
@@ -121,10 +128,13 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class ErasedResponse(msgspec.Struct, frozen=True):
-    """The erased message, and the version of the context. `forks` has the ids of the forks that
-    were made at this message or a later one; the erasure does not change them. `forks_complete` is
-    false if there may be more: the list was cut, a shard was unavailable, or the key lacks the
-    scope `read`. `also_erased` has the results of history tools that quoted the message."""
+    """The result of erasing a message.
+
+    `forks` lists the contexts that were forked from this one and may still have a copy.
+    `forks_complete` is false if there may be more, because the list was too long, a shard was
+    unavailable, or the API key lacks the scope `read`. `also_erased` has the seqs of tool results
+    that quoted the message and were erased with it.
+    """
 
     seq: Seq
     version: Version
@@ -134,9 +144,10 @@ class ErasedResponse(msgspec.Struct, frozen=True):
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):
-    """A page of messages. `last_seq` is the newest seq of the context. `previous` is the
-    `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
-    ones; null if there are none. `head_seq` is the last message of the active branch."""
+    """A page of messages. To get older messages, pass `previous` as `before_seq`; to get newer
+    ones, pass `next` as `after_seq`. Each is null if there are no more. `last_seq` is the context's
+    newest message. `head_seq` is the last message of the active branch, which differs if the user
+    has switched back to an earlier version of the chat."""
 
     messages: list[Message]
     last_seq: Count
@@ -147,7 +158,8 @@ class MessagesResponse(msgspec.Struct, frozen=True):
 
 
 class MessageMetadataResponse(msgspec.Struct, frozen=True):
-    """All metadata of a message. Without the scope `read` it is empty."""
+    """A message's complete metadata after a change. It is empty if the API key lacks the scope
+    `read`."""
 
     seq: Seq
     metadata: JsonObject
@@ -181,14 +193,15 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     times: dict[str, Timestamp]
     """By seq, when each message was written."""
     erased: list[Seq] | UnsetType = UNSET
-    """The erased messages of the page, if it has any."""
+    """The seqs of this page's messages that were permanently erased, if there are any."""
     hidden: list[Seq] | UnsetType = UNSET
     """The seqs of the page's messages that are hidden from the model, if there are any."""
 
 
 class WindowItem(msgspec.Struct, frozen=True):
-    """A message of the window. `seq` is null for summaries, which have `covers`, for markers of
-    missing tool results, and for blocks of recalled messages, which have `metadata.recalled`."""
+    """A message in the window. `seq` is null if it is not a message of the history, but one of
+    these: a summary (`covers` has the seqs that it replaces), a stand-in for a missing tool result,
+    or a quotation of old messages (marked by `metadata.recalled`)."""
 
     seq: Seq | None
     role: str
@@ -198,7 +211,8 @@ class WindowItem(msgspec.Struct, frozen=True):
     covers: list[Seq] | UnsetType = UNSET
     usage: MessageUsage | UnsetType = UNSET
     shortened: bool | UnsetType = UNSET
-    """Whether the middle of long parts was cut out. The history keeps the full text."""
+    """Whether long content of this message had its middle cut out to fit the window. The history
+    keeps the full text."""
     window_version: Version | UnsetType = UNSET
     overtaken: Overtaken | UnsetType = UNSET
     parent: Parent | UnsetType = UNSET
@@ -209,8 +223,9 @@ class WindowItem(msgspec.Struct, frozen=True):
 
 
 class WindowResponse(WindowMetadata, frozen=True, kw_only=True):
-    """The window, the input for the model. `over_budget` is true only if the messages that must
-    stay exceed the budget. `instructions` and `tools` are the settings as they were given."""
+    """The window, the input for the model, in the store's own message format. `over_budget` is true
+    if even the messages that cannot be dropped, such as pinned ones, exceed the token budget.
+    `instructions` and `tools` are returned exactly as the app set them."""
 
     messages: list[WindowItem]
     instructions: Instructions | UnsetType = UNSET
@@ -218,15 +233,17 @@ class WindowResponse(WindowMetadata, frozen=True, kw_only=True):
 
 
 class Omission(msgspec.Struct, frozen=True):
-    """Something that is left out, changed or added for the model. `part` is its position in the
-    message, or null for the whole message. With `setting`, it is a position in that setting."""
+    """One difference between the stored chat and what the model gets, such as a file left out
+    because the format does not support it. `seq` is the affected message, and `part` is the index
+    in its content, or null for the whole message. If `setting` is present, `part` is an index in
+    the instructions or tools instead."""
 
     seq: Seq | None
     part: Count | None
     code: OmissionCode
-    """The kind of change, for programs."""
+    """A machine-readable code for what was left out or changed, such as `media_unsupported`."""
     why: str
-    """The reason, for people. Its wording may change."""
+    """A human-readable reason why the content was left out or changed. Its wording may change."""
     setting: Literal["instructions", "tools"] | UnsetType = UNSET
 
 
@@ -240,14 +257,15 @@ class WaitingCall(msgspec.Struct, frozen=True):
 
 
 class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
-    """The window as arguments for a provider's SDK, together with its properties. It is ready for
-    the model if `waits_for` is empty and `ends_with` is not `assistant`."""
+    """The window as arguments for a provider's SDK, with facts such as its token count. It is ready
+    to send if no tool result is missing (`waits_for` is empty) and the last message is not the
+    assistant's (`ends_with`)."""
 
     omitted: list[Omission]
     waits_for: list[str]
-    """Ids of the calls in `waiting_calls`, as they are in the window."""
+    """The ids of the tool calls that have no result yet, spelled as in this window's messages."""
     waiting_calls: list[WaitingCall]
-    """The tool calls at the end that have no result yet."""
+    """The tool calls at the end of the window that have no result yet."""
     ends_with: Literal["user", "assistant", "system", ""]
     messages: list[JsonObject] | UnsetType = UNSET
     """The messages, in all formats except `openai-responses` and `gemini`."""
@@ -272,16 +290,17 @@ class PoliciesResponse(msgspec.Struct, frozen=True):
 
 
 class TicketResponse(msgspec.Struct, frozen=True):
-    """A short-lived ticket for one stream, for clients that cannot set headers. Send it as
-    `?ticket=`."""
+    """A short-lived token that opens a context's stream without an API key, for clients that cannot
+    set headers. Send it as `?ticket=`."""
 
     ticket: str
     expires_in_s: float
 
 
 class ErasureResponse(msgspec.Struct, frozen=True):
-    """The receipt for one erasure request. If it has a `next_cursor`, repeat the request with that
-    cursor. The last receipt is `complete`, unless any receipt had `kept_profiles`."""
+    """The result of one request to erase a user's contexts. If it has a `next_cursor`, repeat the
+    request with that cursor to erase the rest. `complete` is true in the last response, unless some
+    remembered facts about users had to stay (see `kept_profiles` in each response)."""
 
     request_id: str
     dry_run: bool
@@ -291,9 +310,11 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     ids: list[str]
     next_cursor: str | None
     kept_profiles: list[str]
-    """The ids of profiles that stay, because contexts outside the prefix also use them."""
+    """The ids of the profiles (remembered facts about a user) that were not erased, because
+    contexts outside the requested id prefix also use them."""
     advice: str | UnsetType = UNSET
-    """What to do about `kept_profiles`."""
+    """Instructions for finishing the erasure, if some remembered facts about users had to stay
+    (`kept_profiles`)."""
 
 
 class UsageRow(UsageSum, frozen=True):
@@ -306,9 +327,10 @@ class UsageRow(UsageSum, frozen=True):
 
 
 class UsageResponse(msgspec.Struct, frozen=True):
-    """A report of token usage. `summaries` is the part of `total` that policies spent on summaries.
-    `days` have names such as 2026-05-03, oldest first. `models` and `keys` list the 100 with the
-    most input tokens; the key without a name is the store itself."""
+    """A report of the tokens that model calls have used. `summaries` is the part of `total` that
+    was spent on summarizing chats. `days` has a row for each date, such as 2026-05-03, oldest
+    first. `models` and `keys` list the 100 models and API keys with the most input tokens. In
+    `keys`, the row with an empty name counts the store's own model calls."""
 
     total: UsageRow
     summaries: UsageRow
@@ -318,8 +340,10 @@ class UsageResponse(msgspec.Struct, frozen=True):
 
 
 class AuditEventResponse(msgspec.Struct, frozen=True):
-    """An erasure or an administrative call. `subject` is the first half of the SHA-256 of a
-    context's id, or of a selector. `outcome` is `ok`, or the code of an error."""
+    """An entry in the audit trail, which records an erasure or an administrative call. `subject`
+    identifies the affected data without revealing it: it is the first half of the SHA-256 of the
+    context id, or of the filter that selected a user's contexts. `outcome` is `ok`, or an error
+    code."""
 
     at: Timestamp
     action: str
@@ -335,15 +359,16 @@ class AuditEventResponse(msgspec.Struct, frozen=True):
 
 
 class AuditResponse(msgspec.Struct, frozen=True):
-    """A page of events, the newest first. `next_cursor` is null on the last page."""
+    """A page of the audit trail, newest event first. `next_cursor` is null on the last page."""
 
     events: list[AuditEventResponse]
     next_cursor: str | None
 
 
 class KeyUsage(msgspec.Struct, frozen=True):
-    """The amount of data under an API key's prefix, whichever key wrote it. Deleted contexts count
-    until they are purged. `storage_bytes` is the size of one uncompressed copy."""
+    """The amount of data in all contexts that an API key can access, whichever key wrote it.
+    Deleted contexts count until they are permanently erased. `storage_bytes` is measured before
+    compression and replication."""
 
     contexts: Count
     messages: Count
@@ -368,25 +393,28 @@ class KeyResponse(msgspec.Struct, frozen=True):
     requests_per_second: float | None
     storage_bytes: Count | None
     streams_max: Count | None
-    """Maximum number of open streams on each node, and of running answers in each gateway."""
+    """Maximum number of streams that this API key may have open on each node. Each gateway applies
+    the same limit to the key's concurrent model calls."""
     refused: KeyErrors
     usage: KeyUsage | UnsetType = UNSET
 
 
 class KeysResponse(msgspec.Struct, frozen=True):
-    """The active keys."""
+    """All API keys that are not revoked, without their secrets."""
 
     keys: list[KeyResponse]
 
 
 class NodePoliciesResponse(msgspec.Struct, frozen=True):
-    """For each node, the generation of each named policy that its replicas apply."""
+    """Lists which version (`generation`) of each named policy each node applies. It shows whether a
+    policy change has reached all nodes."""
 
     nodes: list[NodePolicies]
 
 
 class ClockResetResponse(msgspec.Struct, frozen=True):
-    """The number of contexts whose times this call has reset."""
+    """The result of repairing timestamps that a wrong clock set in the future: the number of
+    contexts that this call repaired."""
 
     contexts: int
 
@@ -424,8 +452,8 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def policy_for_request(policy: Mapping[str, Any]) -> dict[str, Any]:
-    """Strip a policy from a response of the fields that requests do not accept, such as its
-    generation."""
+    """Convert a policy as the API returns it into the form that requests accept, by dropping
+    read-only fields such as `generation`."""
     return {
         name: policy[name] for name in policy if name in ("strategy", "config", "ref", "recall")
     }
