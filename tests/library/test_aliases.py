@@ -15,6 +15,8 @@ SAME = """
     deepseek-reasoner deepseek-v4-flash
     compound-beta groq/compound
     gpt-7 gpt-7-nova
+    gpt-5-eastus2 gpt-5-2025-08-07
+    claude-opus-4-6[1m] claude-opus-4-6
     support-bot gpt-5.2-2025-12-11
     gemini-flash-latest gemini-3.5-flash
     gemini-2.5-flash models/gemini-2.5-flash-preview-09-2025

@@ -29,6 +29,8 @@ def are_known_to_differ(one: ModelProfile, other: ModelProfile) -> bool:
     or does not say what model it is."""
     if one.name == other.name or not (_is_recognized(one) and _is_recognized(other)):
         return False
+    if _is_named_after(one, other) or _is_named_after(other, one):
+        return False
     (version, words), (other_version, other_words) = _terms(one.name), _terms(other.name)
     if version and other_version:
         if version != other_version:
@@ -41,6 +43,13 @@ def are_known_to_differ(one: ModelProfile, other: ModelProfile) -> bool:
 
 def _is_recognized(model: ModelProfile) -> bool:
     return model.is_known or has_known_family(model.name)
+
+
+def _is_named_after(alias: ModelProfile, model: ModelProfile) -> bool:
+    """Whether an unknown name only adds a label to the model's, as in `gpt-5-eastus2`. The digits
+    of such a label are not a version."""
+    pattern = re.escape(model.name) + r"(?:-[a-z]|\[)"
+    return not alias.is_known and re.match(pattern, alias.name) is not None
 
 
 @lru_cache(maxsize=1024)
