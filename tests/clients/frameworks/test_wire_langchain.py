@@ -283,6 +283,18 @@ def test_tools_behind_the_providers_search_take_no_room(provider: str, wire: Wir
     assert unmarked(ours) == unmarked(wire.request(provider, [ASK], search, tools=tools))
 
 
+@pytest.mark.parametrize("provider", ["claude", "responses"])
+def test_the_store_does_not_count_tools_behind_a_search(
+    provider: str, wire: Wire, store: Any, chat_id: str
+) -> None:
+    tools = [tool(f"tool_{number}", ROWS) for number in range(20)]
+    search = ProviderToolSearchMiddleware(searchable_tools=tools)
+    line = [search, ContextStoreWindow(store, budget=4_000)]
+    agent = create_agent(wire.model(provider), tools, middleware=line)
+    ours = wire.last_request(agent, {"messages": [ASK]}, chat_id)
+    assert unmarked(ours) == unmarked(wire.request(provider, [ASK], search, tools=tools))
+
+
 def test_a_tool_counts_once_a_search_has_found_it(wire: Wire) -> None:
     tools, windows = [tool("rare", ROWS)], []
     line = [ProviderToolSearchMiddleware(searchable_tools=tools)]

@@ -167,12 +167,14 @@ class ContextStoreWindow(AgentMiddleware):
     def _with_window(self, request: ModelRequest) -> ModelRequest:
         settings = request.model_settings
         model = settings.get("model") or _model_name(request.model)
+        classes = {each.__name__ for each in type(request.model).__mro__}
         tools = [*request.tools, *_output_tools(request.response_format)]
+        if classes & {"ChatAnthropic", "BaseChatOpenAI"}:  # These providers have a tool search.
+            tools = [each for each in tools if not _is_deferred(each)]
         # LangChain's caching middleware may have set breakpoints, and Claude accepts only four.
         # In deepagents it always runs, but after this middleware.
         is_deep = get_config().get("metadata", {}).get("ls_integration") == "deepagents"
-        is_claude = any(each.__name__ == "ChatAnthropic" for each in type(request.model).__mro__)
-        is_cached = "cache_control" in settings or (is_deep and is_claude)
+        is_cached = "cache_control" in settings or (is_deep and "ChatAnthropic" in classes)
         cache_marks = self._cache_marks and not is_cached
         messages = self._input(
             request.messages,
@@ -246,6 +248,11 @@ def _system_message(original: SystemMessage, content: Any) -> SystemMessage:
     given = _instructions(original)
     text = given if isinstance(given, str) else "\n\n".join(block["text"] for block in given)
     return original if content == text else original.model_copy(update={"content": content})
+
+
+def _is_deferred(tool: Any) -> bool:
+    fields = tool if isinstance(tool, dict) else getattr(tool, "extras", None) or {}
+    return bool(fields.get("defer_loading"))
 
 
 def _definition(tool: Any) -> Any:
