@@ -239,8 +239,12 @@ def test_a_long_run_is_shortened_for_each_provider(provider: str, wire: Wire) ->
 
 
 @pytest.mark.parametrize("provider", ["claude", "converse", "invoke"])
-def test_claude_gets_cache_breakpoints(provider: str, wire: Wire) -> None:
-    body = wire.request(provider, [ASK, *steps(1)], WindowMiddleware(), system_prompt="Be brief.")
+def test_claude_gets_cache_breakpoints(
+    provider: str, window: Any, wire: Wire, chat_id: str
+) -> None:
+    model, line = wire.model(provider), [window(budget=9_000)]
+    agent = create_agent(model, [tool("find")], system_prompt="Be brief.", middleware=line)
+    body = wire.last_request(agent, {"messages": [ASK, *steps(1)]}, chat_id)
     assert breakpoints(body["system"]) == 1
     assert "cache_control" in body or breakpoints(body["messages"][-1]) == 1
 
@@ -259,9 +263,11 @@ def test_a_shortened_block_keeps_bedrocks_shape(block: Json, wire: Wire) -> None
     assert sent.keys() == block.keys() and "omitted ...]" in str(sent)
 
 
-def test_a_cache_point_in_the_system_prompt_is_kept(wire: Wire) -> None:
+def test_a_cache_point_in_the_system_prompt_is_kept(window: Any, wire: Wire, chat_id: str) -> None:
     system = SystemMessage([text("Be brief."), POINT, text("It is noon.")])
-    body = wire.request("converse", [ASK], WindowMiddleware(), system_prompt=system)
+    line = [window(budget=9_000)]
+    agent = create_agent(wire.model("converse"), system_prompt=system, middleware=line)
+    body = wire.last_request(agent, {"messages": [ASK]}, chat_id)
     assert body["system"] == [{"text": "Be brief."}, POINT, {"text": "It is noon."}]
 
 

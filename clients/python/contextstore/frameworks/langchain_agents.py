@@ -11,6 +11,7 @@ message has a digest of the conversation up to it, so the head of a branch prove
 import asyncio
 import json
 import posixpath
+import re
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -60,6 +61,8 @@ BATCH_BYTES = 2 << 20
 """Size at which a batch is closed. One more message still fits the server's default limit."""
 TRIES_MAX = 10
 """Maximum attempts to read the window while other runs append to the same thread."""
+CACHED_ON_BEDROCK = re.compile(r"claude-(?![123v]|instant)")
+"""Matches Claude 4 and later. Bedrock rejects cache points for most older models."""
 
 
 class ContextStoreWindow(AgentMiddleware):
@@ -176,6 +179,13 @@ class ContextStoreWindow(AgentMiddleware):
         is_deep = get_config().get("metadata", {}).get("ls_integration") == "deepagents"
         is_cached = "cache_control" in settings or (is_deep and "ChatAnthropic" in classes)
         cache_marks = self._cache_marks and not is_cached
+        if cache_marks and "ChatBedrockConverse" in classes:
+            # This class ignores breakpoints in text blocks, and places its own for this setting.
+            cache_marks = False
+            has_own = any(map(_has_cache_point, [request.system_message, *request.messages]))
+            if CACHED_ON_BEDROCK.search(self._model or model or "") and not has_own:
+                caching = {"cache_control": {"type": "ephemeral"}}
+                request = request.override(model_settings=settings | caching)
         messages = self._input(
             request.messages,
             model,
@@ -205,6 +215,7 @@ class ContextStoreWindow(AgentMiddleware):
             instructions=_instructions(system) if system else ...,
             tools=... if tools is None else [*map(_definition, tools)],
         )
+        cache_marks = cache_marks and not _has_cache_point(system)
         read = partial(chat.window, "langchain", explain=True, cache_marks=cache_marks)
         for _ in range(TRIES_MAX):
             head, version = _save(chat, given, skills)
@@ -239,7 +250,14 @@ def _instructions(system: SystemMessage) -> str | list[Any]:
     content: str | list[Any] = system.content
     if isinstance(content, str):
         return content
-    return [{"type": "text", "text": each} if isinstance(each, str) else each for each in content]
+    blocks = ({"type": "text", "text": each} if isinstance(each, str) else each for each in content)
+    return [each for each in blocks if "cachePoint" not in each]
+
+
+def _has_cache_point(message: BaseMessage | None) -> bool:
+    """Whether a message has a cache breakpoint in Bedrock's form."""
+    blocks = message.content if message and isinstance(message.content, list) else []
+    return any(isinstance(each, dict) and "cachePoint" in each for each in blocks)
 
 
 def _system_message(original: SystemMessage, content: Any) -> SystemMessage:
@@ -247,7 +265,8 @@ def _system_message(original: SystemMessage, content: Any) -> SystemMessage:
     window has only joined its text blocks, return the original."""
     given = _instructions(original)
     text = given if isinstance(given, str) else "\n\n".join(block["text"] for block in given)
-    return original if content == text else original.model_copy(update={"content": content})
+    is_unchanged = content in (text, given)
+    return original if is_unchanged else original.model_copy(update={"content": content})
 
 
 def _is_deferred(tool: Any) -> bool:
