@@ -243,6 +243,10 @@ def _with_breakpoints(
         used = count([*tools, *elements])
         if used >= CACHE_BREAKPOINTS_MAX or count(elements[-1:]):
             return request
+        # The setting also marks the tools and the system prompt, for five minutes. Claude rejects
+        # such a breakpoint before one with a longer lifetime.
+        if is_bedrock and used and '"ttl": "1h"' in json.dumps(plain([tools, elements])):
+            return request
         caching = {"cache_control": {"type": "ephemeral"}}
         request = request.override(model_settings=request.model_settings | caching)
         prompt_may_grow = request.state.keys() & {"skills_metadata", "memory_contents"}

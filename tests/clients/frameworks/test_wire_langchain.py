@@ -271,6 +271,12 @@ def test_a_cache_point_in_the_system_prompt_is_kept(window: Any, wire: Wire, cha
     assert body["system"] == [{"text": "Be brief."}, POINT, {"text": "It is noon."}]
 
 
+def test_no_short_cache_point_comes_before_a_long_one(wire: Wire) -> None:
+    point = {"cachePoint": {"type": "default", "ttl": "1h"}}
+    chat = [HumanMessage([text("Read."), point]), AIMessage("Yes."), ASK]
+    assert wire.request("converse", chat, WindowMiddleware()) == wire.request("converse", chat)
+
+
 def test_langchains_own_middleware_may_come_before_or_after(wire: Wire) -> None:
     summaries = SummarizationMiddleware(wire.model("claude"), trigger=("tokens", 100_000))
     theirs, ours = [summaries, AnthropicPromptCachingMiddleware(ttl="1h")], [WindowMiddleware()]
