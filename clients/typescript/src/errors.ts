@@ -137,7 +137,7 @@ const ADVICE: Record<string, string> = {
     "The API key is missing or unknown. Give the store an apiKey, or set CONTEXTSTORE_API_KEY.",
   route_not_found:
     "The node does not know this path. Give its URL without one, such as http://127.0.0.1:4000.",
-  context_not_found: "There is no such context. Only a question begins one, or { create: true }.",
+  context_not_found: "This context does not exist. Append a user message, or use { create: true }.",
   context_tombstoned: "The context was deleted and takes no writes. restore() brings it back.",
 };
 

@@ -171,7 +171,7 @@ class Tenants:
         key.
         """
         if not (api_key.isascii() and api_key.isprintable()):
-            raise ApiError(401, "invalid_api_key", "The API key has characters that no key has.")
+            raise ApiError(401, "invalid_api_key", "The API key contains invalid characters.")
         last = self._verified.get(api_key)
         checker = last.checker if last else self._client(api_key, "", CHECK_S / 2)
         try:
