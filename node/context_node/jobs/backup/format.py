@@ -243,8 +243,8 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     """A hash that changes whenever the context does."""
     anchor: bytes
-    """A hash of the context's identity, its erasures and its last window change up to this backup.
-    The next backup computes it again, and copies the whole context if it differs."""
+    """A hash by which the next backup checks that the part of the context that this backup copied
+    is still the same. If it is not, as after an erasure, the whole context is copied again."""
     checksum: bytes
     """The checksum of the backed-up message `sealed_seq`, by which the next backup checks that it
     continues the same history. Empty if only the archive had that message."""
@@ -277,7 +277,8 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """A batch of one context's database rows in a backup."""
 
     ordinal: int
-    """The context's number within the shard that was backed up."""
+    """The number that the backed-up shard gave this context when it was created. It ties the rows
+    of one context together."""
     header: Header | None = None
     """The context's settings, window and other mutable state. None except in the context's first
     batch of rows."""

@@ -133,8 +133,9 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
-        """Remove from every window in one shard the quotes from the chats named in `withdrawals`,
-        which have deleted or hidden messages."""
+        """Windows may quote a user's other chats. After those chats have deleted or hidden
+        messages, as `withdrawals` lists, remove the affected quotes from all windows of one
+        shard."""
         replica = self.shards.replica(shard)
         sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)
         for each in withdrawals:

@@ -46,7 +46,8 @@ class Branch:
         return position > 0 and seq <= self.ranges[position - 1][1]
 
     def between(self, first: int, last: int) -> list[Range]:
-        """Return the branch's seqs in [first, last]."""
+        """Return which of the messages numbered `first` to `last` are on this path through the
+        chat, as inclusive ranges."""
         cut = [(max(low, first), min(high, last)) for low, high in self.ranges]
         return [(low, high) for low, high in cut if low <= high]
 

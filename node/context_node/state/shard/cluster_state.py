@@ -94,8 +94,11 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/
 
 class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
     """Raise the cluster's fencing token to `epoch`, so that commands from a superseded operator,
-    which has a lower token, are refused. It is sent before changes that do not pass through the
-    cluster-wide Raft log themselves."""
+    which has a lower token, are refused.
+
+    A change in a single shard, such as moving a replica, does not pass through the cluster-wide
+    log. So this command is sent first, to check the token.
+    """
 
     at_ms: int
     epoch: int

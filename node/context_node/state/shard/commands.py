@@ -364,8 +364,8 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
 
 
 class ReportUsage(ContextWrite, frozen=True, tag="usage/1"):
-    """Record that a provider counted `extra_tokens` more for a window than we did, or fewer if
-    negative."""
+    """Record how far our count of a window's tokens was off. `extra_tokens` is the provider's count
+    minus ours."""
 
     extra_tokens: int
     key: KeyUse | None = None

@@ -540,7 +540,7 @@ _records = msgspec.msgpack.Decoder(Record)
 _windows = msgspec.msgpack.Decoder(WindowRecord)
 
 MessageRow = tuple[int, bytes, bytes]
-"""A message to store: its key (`rowid`), its body and its encoded `Info`."""
+"""A message to store: its key in the database, its JSON, and its encoded role and token counts."""
 
 BodyRow = tuple[int, bytes]
 """(seq, body as JSON) of a message. A plain tuple, as SQLite returns it."""
