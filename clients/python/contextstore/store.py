@@ -1,4 +1,5 @@
-"""The client for threads. `tools/make_sync_client.py` makes it."""
+"""The client for time. `tools/make_sync_client.py` generates the synchronous client, `store.py`,
+from this file."""
 
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
@@ -113,12 +114,13 @@ class Store:
             url: One node or several, as a list or separated by commas. By default
                 `CONTEXTSTORE_URL`, or `http://127.0.0.1:4000`.
             api_key: By default `CONTEXTSTORE_API_KEY`.
-            prefix: For a key with a prefix; by default `CONTEXTSTORE_PREFIX`. The store adds it
-                before every id that it sends, and removes it from those that it returns.
+            prefix: The id prefix to which a tenant's API key is restricted, such as `acme:`; by
+                default `CONTEXTSTORE_PREFIX`. The client adds it to every id that it sends, and
+                removes it from those that it returns.
             timeout_s: Seconds that a node has to respond, and one more for each MiB of a request.
             retry_s: Seconds for which a call is retried after its first failure.
-            window_cache_bytes: Memory for the windows that were read, of which nodes then send only
-                what is new. 0 turns the cache off. Clients with the same `WindowCache` share it.
+            window_cache_bytes: Memory for caching windows, so that nodes need to send only what has
+                changed. 0 turns the cache off. Pass a `WindowCache` to share one between clients.
             discover: Whether to find the nodes of a cluster, and send requests straight to the
                 leaders that can be reached. With False, all requests go to `url`.
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`
@@ -157,29 +159,30 @@ class Store:
 
             chat = store.context("chat-42", model="gpt-5.2", policy="last_n")
 
-        Each append and each window of this object has these settings, whatever other calls ask for.
-        What it leaves out is the context's own: from `update`, or from the call that created it.
+        The settings apply to every append and window read through this handle, even if other
+        clients use different ones. Omitted settings come from the stored context.
 
         Args:
             id: 1 to 256 characters from `A-Z a-z 0-9 . _ : ~ @ -`.
             model_family: The real name of `model` if that is an alias, such as `gemma-3-27b-it`.
-            budget: Maximum size of the window in tokens. By default it is what `model` takes, less
-                room for its answer.
+            budget: Maximum size of the window in tokens. The default is the model's token limit,
+                less room for its answer.
             tokenizer: What counts the tokens, such as `o200k_base`. By default `model` decides.
             trigger: The share of the budget above which the window is compacted, in (0, 1].
             trigger_ratio: The same, under the name that the HTTP API and the library use.
-            target_ratio: The share that a compaction leaves. It must be below `trigger`.
+            target_ratio: The share of the budget to which the window then shrinks. It must be below
+                `trigger`.
             policy: `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
                 `{"strategy": "last_n", "config": {"limit": 60}}`. Any other string names a stored
                 policy, and `{"ref": name}` always does.
-            metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
-                this never undoes a rename. `update` changes them.
+            metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set. Use
+                `update` to change existing fields.
             model: The model that gets the windows. It decides how tokens are counted.
             instructions: The system prompt. It counts against the budget, and each window has it.
                 None removes it, so that the policy's applies.
             tools: Tool definitions in any SDK's format. They are handled like `instructions`.
-            retention: Time without a write after which it is purged, such as `30d`, or `forever`.
-                None removes it, so that the policy's or the cluster's applies.
+            retention: Time without a write after which the context is erased, such as `30d`, or
+                `forever`. None selects the policy's or the cluster's retention.
 
         Raises:
             ValueError: The id is empty or not a string.
@@ -274,7 +277,7 @@ class Store:
             results = store.search("refund", metadata={"user": "42"}, per_context=1)
 
         Args:
-            text: Any text. A message needs only one of its words.
+            text: The words to search for. A message matches if it has any of them.
             prefix: Only contexts whose ids begin with it.
             metadata: Only contexts whose metadata has these values.
             limit: Maximum number of results, 1 to 100.
@@ -287,24 +290,26 @@ class Store:
         )
 
     def profile(self, user: Mapping[str, Any]) -> Sequence[ProfileEntry]:
-        """Return the facts remembered about a user, oldest first (`GET /profile`). Each new context
-        of that user starts with exactly these entries, if its policy's recall has a `scope`.
+        """Return the facts remembered about a user, oldest first (`GET /profile`). If the policy
+        sets `recall.scope`, the model sees these facts at the start of each of the user's new
+        chats.
 
             for entry in store.profile({"user": "42"}):
                 print(entry.id, entry.text)
 
         Args:
-            user: One field of the metadata: the `scope` of the recall, and the user's value.
+            user: The metadata field that identifies the user, with its value. It must be the field
+                that `recall.scope` names.
         """
         return self._run(self._profile(user).entries())
 
     def remember(
         self, user: Mapping[str, Any], text: str, *, replaces: Sequence[int] = ()
     ) -> ProfileEntry:
-        """Add an entry to a user's `profile`, or edit one (`POST /profile`).
+        """Remember a fact about a user across chats, or correct earlier facts (`POST /profile`).
 
         Args:
-            user: As for `profile`.
+            user: The metadata field that identifies the user, such as `{"user": "42"}`.
             text: One fact, of at most 500 characters.
             replaces: The ids of the entries that it corrects or merges. They are erased.
 
@@ -315,9 +320,9 @@ class Store:
         return self._run(self._profile(user).remember(text, replaces))
 
     def forget(self, user: Mapping[str, Any], id: int) -> None:
-        """Erase an entry of a user's `profile` (`DELETE /profile/{id}`). The chats that it came
-        from are no longer quoted in other chats, up to the end of the turns in which it was
-        written.
+        """Erase a remembered fact about a user (`DELETE /profile/{id}`). So that the fact does not
+        return, the user's other chats can no longer quote the chats that it came from, up to the
+        end of the turn in which it was saved.
 
         Raises:
             NotFound: The profile has no such entry.
@@ -330,7 +335,8 @@ class Store:
     def erase(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
     ) -> Receipt:
-        """Purge all contexts of a user, also deleted ones (`POST /erasures`).
+        """Permanently erase all contexts of a user, including deleted contexts that could still be
+        restored (`POST /erasures`).
 
             receipt = store.erase(metadata={"user": "42"})
 
@@ -342,7 +348,7 @@ class Store:
             dry_run: Only report what would be erased.
 
         Raises:
-            ValueError: Both are empty, or a value of `metadata` is.
+            ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
         """
         common = self._shared
         return self._run(erasure(common.exchange, common.prefix, prefix, metadata, dry_run))
@@ -350,14 +356,14 @@ class Store:
     def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
     ) -> Generator[dict[str, Any], None, None]:
-        """Iterate over a user's contexts, each with all its `messages` (`GET /export`). The
-        arguments select contexts as in `erase`.
+        """Iterate over a user's contexts, each with all its `messages` (`GET /export`). Select the
+        contexts by an id `prefix`, by `metadata`, or by both.
 
         Saved as JSON Lines, the result is valid input for `contextstore import`. For that reason
-        the ids keep the store's prefix.
+        the ids include the tenant's prefix, if the client has one.
 
         Raises:
-            ValueError: Both arguments are empty, or a value of `metadata` is.
+            ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
         """
         check_selector(prefix, metadata)
         export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata)
@@ -387,8 +393,8 @@ class Store:
         """Iterate over the audit trail of erasures and administrative calls, newest first (`GET
         /audit`).
 
-        The key needs the scope `admin`. One with a prefix gets the events of its own keys. Each
-        argument selects events; `since` is a time in RFC 3339.
+        An admin key sees all events, and a tenant's key sees those that its tenant's keys caused.
+        Each argument filters the events; `since` is a time in RFC 3339.
         """
         query = {"action": action, "key_name": key_name, "request_id": request_id, "since": since}
         query["context_id"] = context_id and self._shared.prefix + context_id
@@ -399,7 +405,7 @@ class Store:
                 return
 
     def key(self) -> KeyInfo:
-        """Return the prefix, limits and usage of the API key (`GET /key`)."""
+        """Return the permissions, limits and storage usage of the API key (`GET /key`)."""
         return self._run(key_info(self._shared.exchange))
 
     def request(
@@ -477,8 +483,8 @@ class Store:
         self.close()
 
     def _run(self, steps: Steps[T]) -> T:
-        """Run a call's generator by performing each request or pause that it yields. Returns the
-        call's result."""
+        """Run one API call, and return its result. The call is a generator that yields
+        instructions, such as sending a request or sleeping, and this method performs that I/O."""
         outcome: Response | Lost | None = None
         try:
             while True:
@@ -559,19 +565,20 @@ class Context:
         Args:
             messages: As an SDK has them: its objects, dictionaries, lists, or a whole response. A
                 message with an `id` is never appended twice. The `usage` of a response is kept.
-            window: The window that the model answered. Claude's thinking is only valid with it.
+            window: The window that the model answered. Pass it with Claude's answers, whose
+                thinking blocks are valid only for the prompt that produced them.
             format: The format of the messages, as in `window`. By default it is detected.
             if_version: The version that the window must have.
             if_seq: The last seq that the context must have; 0 for an empty one.
             key: An idempotency key. Calls with the same key take effect once.
-            parent: The seq or id of the message that they follow, 0 for none. By default they
-                continue the active branch. Their branch becomes the active one.
-            replaces: The seq or id of a message, such as the question that the user has edited.
-                They become an alternative to it. It stays in the history, on another branch.
-            recall: Whether a question gets the earlier messages that match it. By default the
-                policy decides.
-            create: Whether a missing context is created. By default it is, but not by the answer
-                to a window: a chat that is erased while the model writes stays erased.
+            parent: The seq or id of the message to continue from, or 0 for the beginning. Any
+                messages after it stay on another branch. The default is the end of the chat.
+            replaces: The seq or id of a message to replace, such as a question that the user has
+                edited. The old message stays in the history, on another branch.
+            recall: Whether to quote old messages that are relevant to this question in the window.
+                By default the policy decides.
+            create: Whether to create the context if it is missing. By default anything but a
+                model's answer does, so that a late answer cannot bring back an erased chat.
 
         Raises:
             NotFound: The messages are an answer, and their context was purged.
@@ -639,8 +646,9 @@ class Context:
         Args:
             format: `openai`, `openai-responses`, `anthropic`, `gemini`, `bedrock`, `langchain`,
                 `parts` (as stored), or another one of `docs/using/formats.md`.
-            model: The model that gets the window; by default that of the settings. The window is
-                fitted to one that takes less, and grows for a larger one unless a budget is set.
+            model: The model that gets the window; by default the context's model. The window
+                shrinks for a model with a lower token limit, and grows for a higher limit unless a
+                budget is set.
             model_family: The real name of `model` if that is an alias.
             budget: A smaller budget in tokens, for this window only.
             if_version: The version that the window must have.
@@ -740,15 +748,17 @@ class Context:
         if_version: int | None = None,
         if_seq: int | None = None,
     ) -> ContextInfo:
-        """Make another branch the active one (`PUT /contexts/{id}/branch`). The window, pages,
-        streams and the next append follow it. Give one seq or message id.
+        """Switch to another branch of the chat (`PUT /contexts/{id}/branch`). A chat gets branches
+        when a message is edited or regenerated, and reads and appends use the active one. Give a
+        seq or message id as exactly one of `head`, `before` and `through`.
 
             chat.switch_branch(before=answer_seq)  # to ask the model again
 
         Args:
             head: The branch ends at this message.
-            before: It ends at the parent of this message.
-            through: It ends at the newest message under this one, such as one of `Page.siblings`.
+            before: The branch ends just before this message.
+            through: The branch passes through this message, such as one of `Page.siblings`, and
+                ends at its newest descendant.
             if_version: The version that the window must have.
             if_seq: The last seq that the context must have.
 
@@ -786,18 +796,20 @@ class Context:
         regenerate: str | None = None,
         recall: bool | None = None,
     ) -> "Turn":
-        """Store a question and start answering it, or resume an earlier attempt. If another worker
-        is already answering, wait for its answer. See `Turn` for an example.
+        """Store a question and start answering it, so that it gets only one answer even if the
+        request is sent twice. This resumes an interrupted attempt, or waits if another worker of
+        your app is already answering. See `Turn` for an example.
 
         Args:
             question: One message with an `id`. The id stays the same when the question is sent
                 again, for instance by a browser that got no response. With `regenerate`, the seq or
                 id of the stored question is enough, or that of its answer.
-            answer_s: Seconds that this worker may need from one write to the next. After that it
-                gives up the turn. A worker that dies loses it within 15 seconds.
-            replaces: The seq or id of the question that this one edits. It needs a new id.
-            regenerate: Asks for a further answer to a stored question. It is an id for that answer,
-                which stays the same when the request is sent again.
+            answer_s: Maximum seconds between two writes of the answer. After that, another worker
+                may take over. If this worker dies, another may take over within 15 seconds.
+            replaces: The seq or id of the question that the user has edited. The edited question
+                needs a new id.
+            regenerate: To get another answer to a stored question, pass an id of your choice for
+                the new answer. Use the same id when you retry.
             recall: As in `append`.
 
         Raises:
@@ -825,8 +837,8 @@ class Context:
         return turn
 
     def stop(self) -> int:
-        """Stop the answers that any worker is writing, as for a stop button (`POST
-        /contexts/{id}/stop`). Their text so far stays. Returns their number.
+        """Stop all answers that are streaming in this chat, as for a stop button (`POST
+        /contexts/{id}/stop`). Their text so far is kept. Returns how many were stopped.
 
         Raises:
             NotFound: The context does not exist.
@@ -841,8 +853,8 @@ class Context:
         branch: Branch = "active",
         media: Media = "inline",
     ) -> Generator[dict[str, Any], None, None]:
-        """Iterate over the messages of the active branch, fetching them page by page. A context
-        that does not exist yet has no messages.
+        """Iterate over the chat's messages, fetching them page by page. A context that does not
+        exist yet has no messages.
 
             messages = [each for each in chat.history("openai")]
 
@@ -850,9 +862,10 @@ class Context:
             format: As in `window`. With `parts` a message has `seq`, `role`, `parts` and
                 `metadata`.
             newest_first: Begin at the end.
-            branch: `visible` leaves out the messages that are hidden from the model. `all` gives
-                all branches, in the order of seq. With `parts`, messages that do not follow the one
-                before them have `parent`.
+            branch: `active` gives the chat as the user sees it now. `visible` also leaves out the
+                messages hidden from the model. `all` includes the old versions of edited messages,
+                in order of seq; in the format `parts`, `parent` then shows where a branch
+                continues.
             media: `inline` gives files as they were sent. `reference` gives their paths instead,
                 which `file` reads and `append` accepts.
         """
@@ -881,8 +894,8 @@ class Context:
         format: str = "parts",
         media: Media = "inline",
     ) -> Page:
-        """Return the newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A
-        context that has not begun has none.
+        """Return one page of messages: the newest, or those before or after a seq (`GET
+        /contexts/{id}/messages`). The page is empty if the context does not exist yet.
 
             page = chat.page(limit=20)
             if page.previous is not None:
@@ -908,7 +921,7 @@ class Context:
                 print(result.seq, result.snippet)
 
         Args:
-            text: Any text. A message needs only one of its words.
+            text: The words to search for. A message matches if it has any of them.
             limit: Maximum number of results, 1 to 100.
             branch: As in `history`.
         """
@@ -921,10 +934,12 @@ class Context:
     def run_history_tool(
         self, name: str, input: Any, *, chars_max: int = history_tools.READ_CHARS
     ) -> str:
-        """Execute a model's call of one of the `history_tools`, and return the result text for the
-        model. The tools see only the visible messages of the active branch, and other chats in the
-        policy's recall scope. An invalid call or an unavailable store gives a text that tells the
-        model what to do.
+        """Run a model's call of a search or memory tool from `history_tools`, and return the text
+        to send back to the model. If the call is invalid or the store is unavailable, the text
+        tells the model what to do.
+
+        The tools do not see hidden messages or the old versions of edited ones. They see the user's
+        other chats only if the policy sets `recall.scope`.
 
             content = chat.run_history_tool(call["name"], call["input"])
 
@@ -957,23 +972,25 @@ class Context:
             for message in chat.follow(after_seq=page.head_seq):
                 print(message["seq"], message["parts"])
 
-        A message that has grown comes again, with its old `seq` and the next `revision`, also after
-        later messages. Text that is not saved yet has `live` and the old revision. Lost connections
-        are opened again. The stream ends only if the context is purged.
+        An answer that is still streaming is yielded again whenever it grows, with the same `seq`,
+        even after later messages. Its `revision` increases with each save, and `live` marks text
+        that is not saved yet. The stream reconnects by itself, and ends only if the context is
+        permanently deleted.
 
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
             format: As in `history`.
             media: As in `history`.
-            on_delta: Gets each `delta` event, `{"seq", "revision", "changes"}`, before the grown
-                message comes. A message may also grow without one.
+            on_delta: Gets `{"seq", "revision", "changes"}` when the server sends only the changes
+                to a message, just before the updated message is yielded. Some updates arrive whole.
             on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
                 Drop your messages after `keep_seq`; those of the new branch follow.
             on_metadata: Gets `{"seq", "metadata"}` for each patch while the stream is connected.
             on_erased: Gets the seq of each erased message. After a new connection a seq may come
                 again.
-            on_hidden: Gets `{"hidden", "cleared_seq"}` when the stream is live, and after each
-                change. `hidden` has the first and last seq of each range, cleared ones included.
+            on_hidden: Gets `{"hidden", "cleared_seq"}` once the stream has caught up, and after
+                each change. `hidden` has the first and last seq of each range of messages that
+                `hide` or `clear` has hidden from the model.
         """
         follower = Follower(
             self._store._shared.exchange,
@@ -1033,12 +1050,13 @@ class Context:
 
             chat.update(budget=50_000, metadata={"agent": "Billing"})
 
-        The arguments are those of `Store.context`. They become the context's own, and replace
-        those of this object. In `metadata`, None removes a field.
+        See `Store.context` for the arguments. The new values are stored with the context, and
+        also replace this handle's settings. In `metadata`, None removes a field.
 
         Raises:
             Deleted: The context is deleted.
-            NotFound: There is `metadata` but no context, so a late title brings none back.
+            NotFound: `metadata` is given, but the context does not exist. This keeps a late update,
+                such as a generated title, from recreating an erased chat.
         """
         settings = build_settings(
             model=model,
@@ -1065,8 +1083,8 @@ class Context:
         replace_system: bool = False,
         key: str | None = None,
     ) -> int:
-        """Replace messages of the window, by default all (`POST /contexts/{id}/compact`). The
-        history stays. Returns the new version.
+        """Replace messages of the window, by default all, with your own summary (`POST
+        /contexts/{id}/compact`). The history keeps the originals. Returns the window's new version.
 
             chat.compact({"role": "user", "content": summary}, covers=(1, 40))
 
@@ -1103,16 +1121,18 @@ class Context:
         id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
     ) -> "Context":
-        """Create a new context with a copy of one branch of this context (`POST
-        /contexts/{id}/fork`). To edit a question within this context, see `append`.
+        """Copy this chat, up to a given message, into a new context (`POST /contexts/{id}/fork`).
+        To edit a question within this context, see `append`.
 
             copy = chat.fork(seq=4)
 
         Args:
-            seq: The last message of the fork, of any branch; by default that of the active one.
+            seq: The last message to copy, which may be on any branch. The default is the current
+                end of the chat.
             id: The id of the fork; by default a generated one.
-            metadata: Replaces that of this context in the fork. Keep the field by which you
-                `erase` the user. The server adds `forked_from` and `forked_at_seq`.
+            metadata: The fork's metadata, instead of a copy of this context's. Include the field
+                that identifies the user, so that `erase` finds the fork. The server adds
+                `forked_from` and `forked_at_seq`.
 
         Raises:
             NotFound: The context does not exist.
@@ -1194,7 +1214,8 @@ class Context:
         return self._store._run(self._calls.pin(seq, True))
 
     def unpin(self, seq: int) -> int:
-        """Undo `pin` for the message `seq`. Returns the new version."""
+        """Allow the pinned message `seq` to be dropped from the window again. Returns the window's
+        new version."""
         return self._store._run(self._calls.pin(seq, False))
 
     def hide(self, message: int | str) -> int:
@@ -1207,8 +1228,8 @@ class Context:
         return self._store._run(self._calls.hide(message, True))
 
     def unhide(self, message: int | str) -> int:
-        """Show a hidden message to the model again, unless `clear` also covers it. Returns the new
-        version."""
+        """Undo `hide`, so that the model sees the message again. A message that `clear` has hidden
+        stays hidden until `unclear`. Returns the window's new version."""
         return self._store._run(self._calls.hide(message, False))
 
     def clear(self, *, through: int | str | None = None) -> int:
@@ -1216,7 +1237,8 @@ class Context:
         (`PUT /contexts/{id}/cleared`). They stay in the history. Returns the new version.
 
         Args:
-            through: The seq or id of the last message to clear. Later ones are no longer cleared.
+            through: The seq or id of the last message to hide. It replaces the position of any
+                earlier `clear`.
 
         Raises:
             NotFound: There is no such context or message.
@@ -1224,13 +1246,14 @@ class Context:
         return self._store._run(self._calls.clear(through))
 
     def unclear(self) -> int:
-        """Undo every `clear`. Messages hidden with `hide` stay hidden. Returns the new version."""
+        """Show the model the messages that `clear` has hidden. Messages hidden individually with
+        `hide` stay hidden. Returns the window's new version."""
         return self.clear(through=0)
 
     def erase_message(self, message: int | str) -> Erased:
-        """Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). It
-        also leaves past windows, summaries and the archive. Forks keep their copies, and the result
-        lists them.
+        """Permanently erase a message, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`).
+        It is also removed from past windows, summaries and the Postgres archive. Contexts forked
+        from this one keep their copies, and the result lists them.
 
         Raises:
             NotFound: There is no such context or message.
@@ -1273,26 +1296,27 @@ class Turn:
 
     @property
     def answer(self) -> str | None:
-        """The text of the final answer. None means that the model must be called, at the start and
-        after tool calls."""
+        """The text of the final answer, or None if there is none yet. Keep calling the model while
+        this is None."""
         return self._calls.answer
 
     @property
     def ending(self) -> Ending | None:
-        """How the answer has ended: `completed`, `stopped`, `length`, `failed` or `abandoned`. None
-        until then. The stored answer has the same in its metadata."""
+        """How the answer ended: `completed`, `stopped`, `length`, `failed` or `abandoned`, or None
+        while it is in progress. The value is also stored in the answer's metadata."""
         return self._calls.ending
 
     @property
     def messages(self) -> list[dict[str, Any]]:
-        """The stored messages that follow the question in this turn."""
+        """The messages stored so far in answer to the question, including tool calls and their
+        results."""
         return self._calls.messages
 
     def write(
         self, text: str | None, *, window: Window | None = None, finish_reason: object = None
     ) -> None:
-        """Add the next piece of the text that the model is streaming. Others can follow it, and it
-        stays if the turn is interrupted. This never waits for the store.
+        """Add the next piece of the text that the model is streaming. Readers of the chat see it
+        live, and it is kept if the answer is interrupted. This never waits for the network.
 
             for chunk in stream:
                 turn.write(chunk.choices[0].delta.content)
@@ -1303,7 +1327,7 @@ class Turn:
         Args:
             text: The new text. It is saved in the background, about every two seconds.
             window: The window that the model is answering.
-            finish_reason: The provider's, such as `length`, if this chunk has one.
+            finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
             Stopped: The answer was stopped before this text. The `with` block catches it.
@@ -1317,8 +1341,9 @@ class Turn:
 
         Raises:
             TurnTaken: Another worker has continued the turn.
-            Stopped: As in `write`.
-            Conflict: An earlier try has appended this step, and it was erased. Use `regenerate`.
+            Stopped: The answer was stopped, for example by the user.
+            Conflict: An earlier attempt already stored these messages, and they were erased since.
+                Start a turn with `regenerate` to get a new answer.
         """
         self._store._run(self._calls.append(messages, window))
 
@@ -1365,8 +1390,8 @@ class Turn:
         return self._store._run(self._calls.step(messages, read, window))
 
     def leave(self) -> None:
-        """Let another worker answer, if there is no answer yet. The text from `write` stays in the
-        history, with the ending `stopped`."""
+        """Stop working on the question, so that another worker can answer it if it has no answer
+        yet. Any text streamed so far stays in the history, marked as `stopped`."""
         self._leave(None)
 
     def _leave(self, error: object) -> None:

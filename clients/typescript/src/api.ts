@@ -6,12 +6,14 @@ export interface components {
     schemas: {
         /**
          * AppendResponse
-         * @description The result of an append. `seq` is the seq of the last message. Only batches have `first_seq`
-         *         and `last_seq`. `forced` means that messages had to leave the window to keep the budget,
-         *         although the policy leaves compaction to others. `repaired` means that a text had half a
-         *         surrogate pair, which is now U+FFFD. Only appends with `create=true` have `token_budget` and
-         *         `tokenizer`. An append that asked for the window has `window`, or `window_error` if only the
-         *         append has succeeded.
+         * @description The result of an append. `seq` is the seq of the last appended message. Some fields appear
+         *         only in certain cases:
+         *
+         *         - `first_seq` and `last_seq`: a batch was appended.
+         *         - `token_budget` and `tokenizer`: the request had `create=true`.
+         *         - `window`: the request asked for the window. `window_error` replaces it if that read failed.
+         *         - `forced`: the window was full before a summary arrived, so the node dropped messages from it.
+         *         - `repaired`: a text had half a UTF-16 surrogate pair, which was replaced by U+FFFD.
          */
         AppendResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -32,17 +34,18 @@ export interface components {
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
             window_error?: components["schemas"]["Problem"];
             /**
-             * @description The status of the lease in `Context-Lease`. It is missing if only the append succeeded.
+             * @description The status of the lease, the lock on answering a question, that the request named in its `Context-Lease` header. It is missing if the messages were appended but the lease could not be updated.
              * @enum {string}
              */
             lease?: "held" | "lost" | "stopped";
-            /** @description With `Prefer: return=representation`: the stored messages of all branches, from the first appended one on. It is missing if they have files or cannot be read now. */
+            /** @description The appended messages as they were stored, and any later messages on any branch. Ask for them with `Prefer: return=representation`. The field is missing if the messages have files or cannot be read now. */
             page?: components["schemas"]["MessagesResponse"];
         };
         /**
          * RecallResponse
-         * @description The messages that were recalled for the question, and the size of their block. If there is
-         *         none, `skipped` says why. Only for a key with the scope `read`.
+         * @description The older messages that an append has quoted in the window to help answer the user's
+         *         question, and their size in tokens. If there are none, `skipped` says why. Returned only to API
+         *         keys with the scope `read`.
          */
         RecallResponse: {
             seqs: number[];
@@ -60,7 +63,7 @@ export interface components {
              */
             other_contexts: string[];
             /**
-             * @description Whether some of the scope was not searched, because a shard was slow or unavailable, or because the user's other contexts kept changing.
+             * @description Whether some of the user's other contexts could not be searched, because they kept changing or their shard was slow or unavailable.
              * @default false
              */
             partial: boolean;
@@ -72,8 +75,9 @@ export interface components {
         };
         /**
          * FormattedWindow
-         * @description The window as arguments for a provider's SDK, together with its properties. It is ready for
-         *         the model if `waits_for` is empty and `ends_with` is not `assistant`.
+         * @description The window as arguments for a provider's SDK, with facts such as its token count. It is ready
+         *         to send if no tool result is missing (`waits_for` is empty) and the last message is not the
+         *         assistant's (`ends_with`).
          */
         FormattedWindow: {
             /** @description Version of the window. */
@@ -92,7 +96,7 @@ export interface components {
             stable_through_seq: number;
             /** @description The version at which the window last changed other than by growing at its end, or 0 if it never has. */
             rewritten_version: number;
-            /** @description The ranges of messages whose preceding content has changed since the model wrote them, as [first seq, last seq, version]. */
+            /** @description The messages whose stored reasoning may be invalid, because the window before them changed after the model wrote them. Each entry is [first seq, last seq, version of the change]. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
             forced?: boolean;
@@ -101,22 +105,22 @@ export interface components {
             model_known?: boolean;
             warnings?: string[];
             explanation?: components["schemas"]["Explained"][];
-            /** @description Only with an explanation: the messages whose thinking the model would reject, because the messages before them have changed. Every format but `parts` already leaves it out. */
+            /** @description The seqs of the messages whose reasoning the model would reject, because the messages before them have changed. Every format except `parts` already omits that reasoning. Present only if you read with `explain`. */
             stale_thinking?: number[];
-            /** @description Only with an explanation: the kind of cache breakpoints that the model takes, such as `anthropic`. */
+            /** @description Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`. Present only if you read with `explain`. */
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
-            /** @description Only in a patch: identifies the resulting window. Send it as `base` with your next read. */
+            /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if this request had a `base` too. */
             base?: string;
-            /** @description Only in a patch: the fields to reuse from the window that you have. A number means that you keep that many leading elements and append those in the patch. `true` means that the field is unchanged and was not sent. */
+            /** @description If you asked only for the changes since your last window, what to reuse from each field of that window. A number means: keep that many leading elements, and append those in this response. `true` means that the field is unchanged and was not sent. */
             keep?: {
                 [key: string]: number | boolean;
             };
             omitted: components["schemas"]["Omission"][];
-            /** @description Ids of the calls in `waiting_calls`, as they are in the window. */
+            /** @description The ids of the tool calls that have no result yet, spelled as in this window's messages. */
             waits_for: string[];
-            /** @description The tool calls at the end that have no result yet. */
+            /** @description The tool calls at the end of the window that have no result yet. */
             waiting_calls: components["schemas"]["WaitingCall"][];
             /** @enum {string} */
             ends_with: "" | "assistant" | "system" | "user";
@@ -141,7 +145,8 @@ export interface components {
         };
         /**
          * Segment
-         * @description A range of the history: `live` in the window, replaced by a `summary`, or a `gap`.
+         * @description A range of messages, and how the window represents them: as themselves (`live`), by a
+         *         `summary`, or not at all (`gap`).
          */
         Segment: {
             /** @enum {string} */
@@ -162,10 +167,12 @@ export interface components {
         ];
         /**
          * Explained
-         * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
-         *         `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-         *         is quoted in the block before the message `question_seq`. The window's list has the
-         *         `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them.
+         * @description Explains why a range of messages is in the window, or missing from it.
+         *
+         *         The messages got their `state` at `version`. `reason` names the exceeded limit or the request
+         *         that caused this. A `recalled` message is quoted before the user message `question_seq`.
+         *         `identifiers` and `notes` are what the window still keeps of these messages, and `saved_tokens`
+         *         is what compressing them has saved.
          */
         Explained: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -185,19 +192,21 @@ export interface components {
         };
         /**
          * Omission
-         * @description Something that is left out, changed or added for the model. `part` is its position in the
-         *         message, or null for the whole message. With `setting`, it is a position in that setting.
+         * @description One difference between the stored chat and what the model gets, such as a file left out
+         *         because the format does not support it. `seq` is the affected message, and `part` is the index
+         *         in its content, or null for the whole message. If `setting` is present, `part` is an index in
+         *         the instructions or tools instead.
          */
         Omission: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number | null;
             part: number | null;
             /**
-             * @description The kind of change, for programs.
+             * @description A machine-readable code for what was left out or changed, such as `media_unsupported`.
              * @enum {string}
              */
             code: "blank" | "cache_mark_changed" | "call_missing" | "citation_changed" | "converted" | "field_dropped" | "joined" | "media_over_limit" | "media_unreadable" | "media_unsupported" | "moved" | "part_dropped" | "placeholder_added" | "reasoning_dropped" | "renamed" | "result_missing" | "role_changed" | "superseded" | "tool_dropped" | "truncated";
-            /** @description The reason, for people. Its wording may change. */
+            /** @description A human-readable reason why the content was left out or changed. Its wording may change. */
             why: string;
             /** @enum {string} */
             setting?: "instructions" | "tools";
@@ -214,8 +223,9 @@ export interface components {
         };
         /**
          * WindowResponse
-         * @description The window, the input for the model. `over_budget` is true only if the messages that must
-         *         stay exceed the budget. `instructions` and `tools` are the settings as they were given.
+         * @description The window, the input for the model, in the store's own message format. `over_budget` is true
+         *         if even the messages that cannot be dropped, such as pinned ones, exceed the token budget.
+         *         `instructions` and `tools` are returned exactly as the app set them.
          */
         WindowResponse: {
             /** @description Version of the window. */
@@ -234,7 +244,7 @@ export interface components {
             stable_through_seq: number;
             /** @description The version at which the window last changed other than by growing at its end, or 0 if it never has. */
             rewritten_version: number;
-            /** @description The ranges of messages whose preceding content has changed since the model wrote them, as [first seq, last seq, version]. */
+            /** @description The messages whose stored reasoning may be invalid, because the window before them changed after the model wrote them. Each entry is [first seq, last seq, version of the change]. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
             forced?: boolean;
@@ -243,15 +253,15 @@ export interface components {
             model_known?: boolean;
             warnings?: string[];
             explanation?: components["schemas"]["Explained"][];
-            /** @description Only with an explanation: the messages whose thinking the model would reject, because the messages before them have changed. Every format but `parts` already leaves it out. */
+            /** @description The seqs of the messages whose reasoning the model would reject, because the messages before them have changed. Every format except `parts` already omits that reasoning. Present only if you read with `explain`. */
             stale_thinking?: number[];
-            /** @description Only with an explanation: the kind of cache breakpoints that the model takes, such as `anthropic`. */
+            /** @description Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`. Present only if you read with `explain`. */
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
-            /** @description Only in a patch: identifies the resulting window. Send it as `base` with your next read. */
+            /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if this request had a `base` too. */
             base?: string;
-            /** @description Only in a patch: the fields to reuse from the window that you have. A number means that you keep that many leading elements and append those in the patch. `true` means that the field is unchanged and was not sent. */
+            /** @description If you asked only for the changes since your last window, what to reuse from each field of that window. A number means: keep that many leading elements, and append those in this response. `true` means that the field is unchanged and was not sent. */
             keep?: {
                 [key: string]: number | boolean;
             };
@@ -265,8 +275,9 @@ export interface components {
         };
         /**
          * WindowItem
-         * @description A message of the window. `seq` is null for summaries, which have `covers`, for markers of
-         *         missing tool results, and for blocks of recalled messages, which have `metadata.recalled`.
+         * @description A message in the window. `seq` is null if it is not a message of the history, but one of
+         *         these: a summary (`covers` has the seqs that it replaces), a stand-in for a missing tool result,
+         *         or a quotation of old messages (marked by `metadata.recalled`).
          */
         WindowItem: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -278,7 +289,7 @@ export interface components {
             token_count: number;
             covers?: number[];
             usage?: components["schemas"]["MessageUsage"];
-            /** @description Whether the middle of long parts was cut out. The history keeps the full text. */
+            /** @description Whether long content of this message had its middle cut out to fit the window. The history keeps the full text. */
             shortened?: boolean;
             /** @description Version of the window. */
             window_version?: number;
@@ -299,7 +310,8 @@ export interface components {
         };
         /**
          * Part
-         * @description A part of a message. All parts have a `type`; the documentation lists the known types.
+         * @description One piece of a message's content, such as a text, a file or a tool call. Its other fields
+         *         depend on its `type`.
          */
         Part: {
             type: string;
@@ -331,9 +343,10 @@ export interface components {
         };
         /**
          * MessagesResponse
-         * @description A page of messages. `last_seq` is the newest seq of the context. `previous` is the
-         *         `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
-         *         ones; null if there are none. `head_seq` is the last message of the active branch.
+         * @description A page of messages. To get older messages, pass `previous` as `before_seq`; to get newer
+         *         ones, pass `next` as `after_seq`. Each is null if there are no more. `last_seq` is the context's
+         *         newest message. `head_seq` is the last message of the active branch, which differs if the user
+         *         has switched back to an earlier version of the chat.
          */
         MessagesResponse: {
             messages: components["schemas"]["Message"][];
@@ -387,7 +400,7 @@ export interface components {
         };
         /**
          * AuditResponse
-         * @description A page of events, the newest first. `next_cursor` is null on the last page.
+         * @description A page of the audit trail, newest event first. `next_cursor` is null on the last page.
          */
         AuditResponse: {
             events: components["schemas"]["AuditEventResponse"][];
@@ -395,8 +408,10 @@ export interface components {
         };
         /**
          * AuditEventResponse
-         * @description An erasure or an administrative call. `subject` is the first half of the SHA-256 of a
-         *         context's id, or of a selector. `outcome` is `ok`, or the code of an error.
+         * @description An entry in the audit trail, which records an erasure or an administrative call. `subject`
+         *         identifies the affected data without revealing it: it is the first half of the SHA-256 of the
+         *         context id, or of the filter that selected a user's contexts. `outcome` is `ok`, or an error
+         *         code.
          */
         AuditEventResponse: {
             /**
@@ -419,12 +434,14 @@ export interface components {
         };
         /**
          * ContextResponse
-         * @description A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
-         *         `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
-         *         creation of one context return its own `instructions` and `tools`. Without the scope `read`
-         *         these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
-         *         first user message with text. `last_message_at` is null without messages. The other settings
-         *         are those of the last call, for which the window is made.
+         * @description A context's settings, counters and times. The settings are those in force, which the last
+         *         call may have overridden.
+         *
+         *         `used_tokens` is the size of the window, including `instructions_tokens` and `tools_tokens`.
+         *         `preview` is the start of the first user message with text. `last_message_at` is null without
+         *         messages. `instructions` and `tools` are returned only when you get, put or create a single
+         *         context. For an API key without the scope `read` they are absent, `metadata` is empty, and
+         *         `preview` is null.
          */
         ContextResponse: {
             id: string;
@@ -496,7 +513,7 @@ export interface components {
             expires_at?: string;
             /** @description The seq up to which clearing the context has hidden messages from the model. */
             cleared_seq?: number;
-            /** @description The user's other contexts cannot recall the messages up to this seq, because a fact in the profile was forgotten or replaced. */
+            /** @description Messages up to this seq are never quoted in the user's other chats, because they may mention a remembered fact that has since been deleted or corrected. */
             withheld_seq?: number;
         };
         /**
@@ -513,15 +530,17 @@ export interface components {
         };
         /**
          * Recall
-         * @description Brings back messages that have left the window, as a block of at most `tokens` before a
-         *         user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
-         *         the default: if the best match outside the window scores more than `ratio` times as much as
-         *         the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
-         *         budget of 8,000 on.
+         * @description Settings for recall: when a user writes, the store searches the messages that have left the
+         *         window, and quotes the best matches before the user's message.
          *
-         *         With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
-         *         have the same value there. The first question also gets that user's profile.
-         *         A context with the metadata `"memory": false` stays out.
+         *         `tokens` limits the quotes, and by default follows the budget. `when` is `always`, `asked` (only
+         *         for an append with `recall=true`) or `auto`, the default. `auto` recalls if the best match
+         *         outside the window scores more than `ratio` times the best match inside. `ratio` defaults to
+         *         1.5, or to 1 for budgets of 8,000 and more.
+         *
+         *         `scope` names a metadata field, such as `user`. Contexts with the same value in that field are
+         *         searched too, and a chat's first question also gets the facts remembered about that user. A
+         *         context opts out with the metadata `"memory": false`.
          */
         Recall: {
             when?: ("always" | "asked" | "auto") | null;
@@ -543,8 +562,9 @@ export interface components {
         };
         /**
          * CompactionResponse
-         * @description The newest run of a `summarize` or `webhook` policy. A `running` one ends at `until`.
-         *         `failures` counts those since the last success; until `retry_at` no run begins.
+         * @description The status of a context's latest call to its summarizer or webhook. A `running` call times
+         *         out at `until`. `failures` counts the failed calls since the last success, and the next call
+         *         waits until `retry_at`.
          */
         CompactionResponse: {
             /** @enum {string} */
@@ -573,10 +593,12 @@ export interface components {
         };
         /**
          * ErasedResponse
-         * @description The erased message, and the version of the context. `forks` has the ids of the forks that
-         *         were made at this message or a later one; the erasure does not change them. `forks_complete` is
-         *         false if there may be more: the list was cut, a shard was unavailable, or the key lacks the
-         *         scope `read`. `also_erased` has the results of history tools that quoted the message.
+         * @description The result of erasing a message.
+         *
+         *         `forks` lists the contexts that were forked from this one and may still have a copy.
+         *         `forks_complete` is false if there may be more, because the list was too long, a shard was
+         *         unavailable, or the API key lacks the scope `read`. `also_erased` has the seqs of tool results
+         *         that quoted the message and were erased with it.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -589,8 +611,9 @@ export interface components {
         };
         /**
          * ErasureResponse
-         * @description The receipt for one erasure request. If it has a `next_cursor`, repeat the request with that
-         *         cursor. The last receipt is `complete`, unless any receipt had `kept_profiles`.
+         * @description The result of one request to erase a user's contexts. If it has a `next_cursor`, repeat the
+         *         request with that cursor to erase the rest. `complete` is true in the last response, unless some
+         *         remembered facts about users had to stay (see `kept_profiles` in each response).
          */
         ErasureResponse: {
             request_id: string;
@@ -600,14 +623,15 @@ export interface components {
             messages: number;
             ids: string[];
             next_cursor: string | null;
-            /** @description The ids of profiles that stay, because contexts outside the prefix also use them. */
+            /** @description The ids of the profiles (remembered facts about a user) that were not erased, because contexts outside the requested id prefix also use them. */
             kept_profiles: string[];
-            /** @description What to do about `kept_profiles`. */
+            /** @description Instructions for finishing the erasure, if some remembered facts about users had to stay (`kept_profiles`). */
             advice?: string;
         };
         /**
          * LeaseResponse
-         * @description The state of a lease.
+         * @description Tells the writer of a streaming answer whether it may go on writing, and whether anyone is
+         *         watching.
          */
         LeaseResponse: {
             /** @enum {string} */
@@ -619,7 +643,8 @@ export interface components {
         };
         /**
          * MessageMetadataResponse
-         * @description All metadata of a message. Without the scope `read` it is empty.
+         * @description A message's complete metadata after a change. It is empty if the API key lacks the scope
+         *         `read`.
          */
         MessageMetadataResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -638,9 +663,9 @@ export interface components {
         };
         /**
          * ProfileEntry
-         * @description A fact about a user. `sources` lists the contexts in which this fact or an earlier version
-         *         was written, each with its newest message at that time. The fact is erased if one of these
-         *         contexts is purged, or a message up to that one is erased.
+         * @description A remembered fact about a user. `sources` lists the chats in which the fact was written or
+         *         corrected, each with the seq that the chat had reached. Purging such a chat, or erasing a
+         *         message up to that seq, erases the fact too.
          */
         ProfileEntry: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -655,8 +680,8 @@ export interface components {
         };
         /**
          * Source
-         * @description Identifies a message in a context. A fact in a profile may come from this message or any
-         *         earlier one.
+         * @description A message from which something was copied or learned. As the source of a remembered fact
+         *         about a user, it stands for the whole conversation up to that message.
          */
         Source: {
             context_id: string;
@@ -711,7 +736,7 @@ export interface components {
             prefix: string;
             requests_per_second: number | null;
             storage_bytes: number | null;
-            /** @description Maximum number of open streams on each node, and of running answers in each gateway. */
+            /** @description Maximum number of streams that this API key may have open on each node. Each gateway applies the same limit to the key's concurrent model calls. */
             streams_max: number | null;
             refused: components["schemas"]["KeyErrors"];
             usage?: components["schemas"]["KeyUsage"];
@@ -726,8 +751,9 @@ export interface components {
         };
         /**
          * KeyUsage
-         * @description The amount of data under an API key's prefix, whichever key wrote it. Deleted contexts count
-         *         until they are purged. `storage_bytes` is the size of one uncompressed copy.
+         * @description The amount of data in all contexts that an API key can access, whichever key wrote it.
+         *         Deleted contexts count until they are permanently erased. `storage_bytes` is measured before
+         *         compression and replication.
          */
         KeyUsage: {
             contexts: number;
@@ -800,8 +826,8 @@ export interface components {
         };
         /**
          * TicketResponse
-         * @description A short-lived ticket for one stream, for clients that cannot set headers. Send it as
-         *         `?ticket=`.
+         * @description A short-lived token that opens a context's stream without an API key, for clients that cannot
+         *         set headers. Send it as `?ticket=`.
          */
         TicketResponse: {
             ticket: string;
@@ -809,9 +835,10 @@ export interface components {
         };
         /**
          * UsageResponse
-         * @description A report of token usage. `summaries` is the part of `total` that policies spent on summaries.
-         *         `days` have names such as 2026-05-03, oldest first. `models` and `keys` list the 100 with the
-         *         most input tokens; the key without a name is the store itself.
+         * @description A report of the tokens that model calls have used. `summaries` is the part of `total` that
+         *         was spent on summarizing chats. `days` has a row for each date, such as 2026-05-03, oldest
+         *         first. `models` and `keys` list the 100 models and API keys with the most input tokens. In
+         *         `keys`, the row with an empty name counts the store's own model calls.
          */
         UsageResponse: {
             total: components["schemas"]["UsageRow"];

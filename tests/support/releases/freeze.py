@@ -106,6 +106,10 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
             question = said("user", f"Question {number}", id=f"q{number}")
             append(ask, name, question, said("assistant", f"Answer {number}"))
     ask("POST", "/contexts/photos/fork", {"id": "fork"})
+    for is_default in True, False:
+        ask("PUT", "/policies/former-default", {"strategy": "auto", "default": is_default})
+    append(ask, "stopped", said("user", "Tell a story.", inserted_at="2026-01-01T00:00:00Z"))
+    append(ask, "stopped", said("assistant", "Once", metadata={"ending": "stopped"}))
 
     with running_model() as model, running_gateway(url, model.url, *secret) as gateway:
         first = gateway.post("My name is Ana.", user="ana").json()["id"]

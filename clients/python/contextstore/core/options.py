@@ -13,7 +13,7 @@ CONNECT_TIMEOUT_S = 5.0
 STREAM_TIMEOUT_S = 40.0
 """The seconds of silence after which a stream counts as dead and is reopened. A healthy stream gets
 a heartbeat every 15 s."""
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 
 Timeout: TypeAlias = tuple[float, float, float, float]
 """Seconds to connect, read, write and wait for the pool. httpx and httpx2 both take a tuple."""
