@@ -14,7 +14,7 @@ from context_windows.models.profiles import ModelProfile
 _SNAPSHOT = re.compile(r"(?:-\d\d)?-\d{3,}\b|-\d\d-\d\d\b")
 """Matches dates and build numbers: `-0709`, `-001`, `-05-20`, `-09-2025`."""
 
-_TERM = re.compile(r"[\d.]+b\b|[a-z]+|\d+")
+_TERM = re.compile(r"[\d.]{1,6}b\b|[a-z]+|\d+")
 """Matches a size such as `8b`, a word, or a number."""
 
 _OPTIONAL_WORDS = frozenset({"beta", "exp", "instruct", "it", "latest", "preview", "sol"})
