@@ -30,6 +30,8 @@ from context_windows.messages.shapes import FormatError, object_or_empty
 
 _AT = "at"
 """The field of a part that holds the index of its content block, or of its tool call."""
+_BLANK_CHARS_MAX = 16
+"""Whitespace up to this length only separates other blocks, and is not described."""
 _CITATIONS = ("citations", "annotations")
 _ROLES = {HumanMessage: "user", AIMessage: "assistant", SystemMessage: "system"}
 
@@ -47,7 +49,9 @@ def describe(
         parts = [*_content_parts(message)]
         call = waiting.pop(message.tool_call_id, {}) if isinstance(message, ToolMessage) else {}
         if call:
-            output = message.content if isinstance(message.content, str) else parts
+            output: Any = parts
+            if isinstance(message.content, str):
+                output = parts[0]["text"] if parts else message.content
             result = {"type": "tool_result", "tool_call_id": message.tool_call_id, "output": output}
             parts = [result | ({"is_error": True} if message.status == "error" else {})]
         elif isinstance(message, AIMessage):
@@ -139,6 +143,9 @@ def _content_parts(message: BaseMessage) -> Iterator[Json]:
         part = {"type": "text", "text": block} if isinstance(block, str) else _part(plain(block))
         if part["type"] != "text" or part["text"].strip():
             yield {**part, _AT: at}
+        elif len(part["text"]) > _BLANK_CHARS_MAX:
+            # `fit` ignores blank text, but LangChain sends it. A zero-width space makes it count.
+            yield {**part, "text": "\N{ZERO WIDTH SPACE}" + part["text"], _AT: at}
 
 
 def _part(block: Json) -> Json:
@@ -175,6 +182,8 @@ def _response_parts(message: AIMessage, content: list[Json], answered: set[str])
         parts.append({"type": "reasoning", "text": str(reasoning), "field": "reasoning_content"})
     if hosted := extra.get("tool_outputs"):
         parts.append({"type": "langchain", "block": plain(hosted), "field": "tool_outputs"})
+    if (legacy := extra.get("function_call")) and not _calls(message):  # Gemini sets both.
+        parts.append({"type": "langchain", "block": plain(legacy), "field": "function_call"})
     for part in content:
         # Some calls, such as those of OpenAI's computer tool, are not in `tool_calls`.
         if isinstance(id := _call_id(part), str) and id in answered:

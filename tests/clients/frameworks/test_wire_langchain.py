@@ -263,6 +263,24 @@ def test_a_shortened_block_keeps_bedrocks_shape(block: Json, wire: Wire) -> None
     assert sent.keys() == block.keys() and "omitted ...]" in str(sent)
 
 
+BLANK = " \n\t" * 20_000
+LEGACY_CALL = {"function_call": {"name": "find", "arguments": json.dumps({"rows": ROWS * 30})}}
+
+
+@pytest.mark.parametrize(
+    "large",
+    [
+        step("a", BLANK),
+        step("a", [text(BLANK), text("Yes")]),
+        [AIMessage(BLANK)],
+        [AIMessage("", additional_kwargs=LEGACY_CALL)],
+    ],
+)
+def test_whitespace_and_legacy_calls_are_counted(large: list[Any], wire: Wire) -> None:
+    chat = [ASK, *large, HumanMessage("Go on."), *steps(1)]
+    assert len(str(wire.request("chat", chat, WindowMiddleware(budget=4_000)))) < 30_000
+
+
 def test_a_cache_point_in_the_system_prompt_is_kept(window: Any, wire: Wire, chat_id: str) -> None:
     system = SystemMessage([text("Be brief."), POINT, text("It is noon.")])
     line = [window(budget=9_000)]
