@@ -11,6 +11,7 @@ from pydantic_ai import (
     DeferredToolRequests,
     DeferredToolResults,
     ModelRetry,
+    RunContext,
     Tool,
     ToolDenied,
     ToolReturn,
@@ -87,17 +88,6 @@ class Page(ai.DataCapabilityPart, namespace="tests", tag="page"):
     pass
 
 
-@pytest.mark.parametrize("content", [LONG * 20, ["Title", LONG * 20]], ids=["text", "list"])
-async def test_shortened_data_keeps_its_frame(content: Any) -> None:
-    api, page = ScriptedAPIs(), Page(content=content, source=ai.ToolResultSource(tool_name="web"))
-    agent = agent_for(api, capabilities=[WindowCapability(budget=2500)])
-    await agent.run(message_history=[ai.ModelRequest([ai.UserPromptPart("Read it."), page])])
-    (framed,) = [text for text in map(str, api.bodies[0]["messages"]) if "The sun" in text]
-    assert re.search(
-        r"<(page|pyai:data)\b.*omitted.*</\1>", framed
-    )  # The tag depends on the version.
-
-
 class Chat:
     """Runs agents in one conversation with a small window."""
 
@@ -119,6 +109,35 @@ def chat(request: pytest.FixtureRequest, async_store: AsyncStore, chat_id: str) 
     if request.param == "library":
         return Chat(WindowCapability(budget=3000))
     return Chat(ContextStoreHistory(chat_id, async_store, budget=3000))
+
+
+@pytest.mark.parametrize("content", [LONG * 20, ["Title", LONG * 20]], ids=["text", "list"])
+async def test_shortened_data_keeps_its_frame(content: Any, chat: Chat) -> None:
+    agent = agent_for(api := ScriptedAPIs("web"))
+
+    @agent.tool
+    def web(ctx: RunContext) -> str:
+        ctx.enqueue(Page(content=content, source=ai.ToolResultSource(tool_name="web")))
+        return "Opened."
+
+    await chat.run(agent, "Read it.")
+    (framed,) = [text for text in map(str, api.bodies[-1]["messages"]) if "The sun" in text]
+    # The tag depends on the version.
+    assert re.search(r"<(page|pyai:data)\b.*omitted.*</\1>", framed) and "Read it." in api.last
+
+
+async def test_data_that_an_older_client_stored_whole_is_read(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    request = ai.ModelRequest([Page(content="Sun.", source=ai.ToolResultSource(tool_name="web"))])
+    (dumped,) = ai.ModelMessagesTypeAdapter.dump_python([request], mode="json")
+    outline = {**dumped, "parts": [{"$part": "pydantic_ai"}]}
+    parts = [
+        {"type": "pydantic_ai", "content": dumped["parts"][0]},
+        {"type": "data-pydantic-ai", "providerOptions": outline},
+    ]
+    await async_store.context(chat_id).append({"role": "user", "parts": parts})
+    assert await ContextStoreHistory(chat_id, async_store).load() == [request]
 
 
 async def test_a_tools_text_is_not_taken_for_the_users(chat: Chat) -> None:

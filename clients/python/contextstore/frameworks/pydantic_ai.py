@@ -358,7 +358,15 @@ def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
             return {"in_force": f"{part['kind']} {part['key']}"}
         if part["rendering"]["voice"] == "instruction" and part["scope"] == "conversation":
             return {"in_force": f"{part['kind']} {part['capability_id']}"}
+        if _is_framed_data(part):
+            return {"written_by": "user" if part["source"]["source_kind"] == "user" else "tool"}
     return {}
+
+
+def _is_framed_data(part: JsonObject) -> bool:
+    """Whether a part is a capability's data. Its instructions and state are never shortened."""
+    is_data = part["part_kind"] == "capability" and part["rendering"]["voice"] == "data"
+    return is_data and "base_hash" not in part
 
 
 def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
@@ -418,7 +426,7 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
         return {**part, "content": hole("reasoning", text=content, **encrypted)}
     if kind == "thinking":
         return {**part, "content": said(content, "reasoning")}
-    if kind in (*_ROLES, "text", "file"):
+    if kind in (*_ROLES, "text", "file") or _is_framed_data(part):
         return {**part, "content": _each(content, said)}
     return hole(OWN, content=part)
 
