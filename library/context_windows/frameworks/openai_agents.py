@@ -6,11 +6,12 @@ await Runner.run(agent, question, session=session, run_config=config)
 
 import inspect
 import json
+import re
 import warnings
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import Any, Unpack
 
 from agents import (
@@ -45,6 +46,13 @@ _BREAKPOINT = "prompt_cache_breakpoint"
 
 _REJECTIONS_MAX = 10_000
 """How many rejected calls a filter remembers. The SDK forgets them when their run ends."""
+
+_USER_RECORD = re.compile(r'\d+\. (user[: ]|\{.*"role": "user")')
+"""Matches a user's message in a nested history, which has one line for each item."""
+
+_NEWEST_RECORDS_MAX = 3
+"""How many of the user's messages in a nested history are protected, besides the first. A short
+part is never shortened, so an unlimited number of parts could exceed any budget."""
 
 _history: ContextVar[Sequence[Json]] = ContextVar("history", default=())
 """The whole input of the model call whose tools are running. The SDK does not give it to tools."""
@@ -110,7 +118,8 @@ class WindowFilter:
         for group in groups:
             message = _message_for_fit(group)
             if _is_nested_history(message):
-                message["metadata"] = {"written_by": "user"}
+                parts = _nested_parts(message)
+                message = {"role": "assistant", "parts": parts, "metadata": {"written_by": "user"}}
             elif _is_result(message) and isinstance(message.get("output"), str):
                 call_id = message.get("call_id")
                 key = hash((call_id, message["output"]))
@@ -142,12 +151,12 @@ class WindowFilter:
             if is_untouched(window, self._options):
                 window.omitted = []
             else:
-                items = list(_restored(groups, window))
+                items = [*map(_rejoined, _restored(groups, window))]
         else:
             window, chosen = fit_request(
                 messages, format="openai-responses", **arguments, **self._options
             )
-            items = items if chosen is None else chosen
+            items = items if chosen is None else [*map(_rejoined, chosen)]
         fitted = ModelInputData(items, instructions)
         if self._options.get("cache_marks", True):
             kind = profile.caching.breakpoints
@@ -211,8 +220,30 @@ def _is_nested_history(item: Json) -> bool:
     if item.get("role") != "assistant" or item.get("id"):
         return False
     start, end = get_conversation_history_wrappers()
-    text = "".join(block.get("text", "") for block in _input_blocks(item))
+    text = _text(item)
     return f"\n{start}\n" in text and text.endswith(end)
+
+
+def _text(item: Json) -> str:
+    return "\n".join(block.get("text", "") for block in _input_blocks(item))
+
+
+def _nested_parts(item: Json) -> list[Json]:
+    """Split a nested history into text parts. A window cuts the middle out of the largest parts,
+    so the user's messages and the wrappers get parts of their own."""
+    lines = _text(item).split("\n")
+    users = [at for at, line in enumerate(lines) if _USER_RECORD.match(line)]
+    protected = {0, 1, *users[:1], *users[-_NEWEST_RECORDS_MAX:], len(lines) - 1}
+    bounds = sorted(protected | {at + 1 for at in protected})
+    return [{"type": "text", "text": "\n".join(lines[a:b])} for a, b in pairwise(bounds)]
+
+
+def _rejoined(item: Json) -> Json:
+    """Return a nested history as one text again, and any other item as it is."""
+    if not _is_nested_history(item):
+        return item
+    # The format of the Responses API has put empty lines between the parts.
+    return {"role": "assistant", "content": _text(item).replace("\n\n", "\n")}
 
 
 def _is_rejection(result: Json, call: Json, run: RunContextWrapper[Any] | None) -> bool:

@@ -129,3 +129,19 @@ async def test_the_task_in_a_nested_history_outlasts_compactions(kind: Any, wind
     await run(agent, "Count the sunny days.", **window)
     assert api.last.count(LONG) < 10 and "Count the sunny days." in api.last
     assert "'metadata'" not in str(api.bodies)
+
+
+@pytest.mark.parametrize("task", ["Count the days.", "Count the days.\nBe exact."])
+@pytest.mark.parametrize("kind", APIS)
+async def test_a_long_nested_history_keeps_its_task(kind: Any, task: str, window: Any) -> None:
+    reads = ["read"] * 4
+    api = ScriptedAPIs(*reads, "", *reads, "transfer_to_b", *reads, "read")
+    model = kind("gpt-5.2", api.openai)
+    agent = Agent("a", model=model, tools=TOOLS, handoffs=[Agent("b", model=model, tools=TOOLS)])
+    await run(agent, "Read.", **window)
+    await run(agent, task, **window)
+    for body in api.bodies[-6:]:
+        items = body.get("input") or body["messages"]
+        (nested,) = [each["content"] for each in items if "</CONVERSATION HISTORY>" in str(each)]
+        assert ":\n<CONVERSATION HISTORY>\n1. user: Read.\n" in nested
+        assert "Count the days." in nested and len(str(body)) < 12_000

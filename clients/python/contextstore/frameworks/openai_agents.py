@@ -6,6 +6,7 @@ await Runner.run(agent, "Where is my order?", session=session, run_config=config
 """
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
@@ -548,10 +549,31 @@ def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
         found = shown.get(_key(item))
         if "call_id" in item:
             yield from [_merged(item, found)] if found else []
+        elif not found and _is_nested_history(item):
+            yield _nested_in_window(item, shown)
         elif not item.get("id") or (found and item["id"] in ids):
             yield item
         elif found and not found.get("id"):
             yield found
+
+
+def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[str, Any]:
+    """Apply the window, given as items by key, to the calls and results in a nested history. The
+    SDK stores the original items instead of that message, which has one line for each."""
+
+    def in_window(line: re.Match[str]) -> str:
+        try:
+            record = json.loads(line[2])
+        except ValueError:  # The app's own mapper may write anything.
+            return line[0]
+        if "call_id" not in record:
+            return line[0]
+        if (found := shown.get(_key(record))) is None:
+            return ""
+        return f"{line[1]}{json.dumps(_merged(record, found), ensure_ascii=False)}\n"
+
+    text = "".join(block.get("text", "") for block in _input_blocks(nested))
+    return {**nested, "content": re.sub(r"(?m)^(\d+\. )(\{.*})\n", in_window, text)}
 
 
 def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
