@@ -112,17 +112,11 @@ def test_a_node_of_another_graph_gets_the_window(store: Store, chat_id: str) -> 
     assert seen[:3] == [1, 3, 5] and max(seen) < 20
 
 
-def test_an_open_model_gets_the_shape_of_its_template(store: Store, chat_id: str) -> None:
-    window, seen = ContextStoreWindow(store, model="gemma3:27b"), []
-
-    def answer(state: MessagesState) -> dict[str, Any]:
-        seen.extend(message.content for message in window.trim(state["messages"]))
-        return {}
-
-    graph = StateGraph(MessagesState).add_node(answer).add_edge(START, "answer").compile()
-    questions = {"messages": [HumanMessage("A"), HumanMessage("B")]}
-    graph.invoke(questions, {"configurable": {"thread_id": chat_id}})
-    assert seen == ["A\n\nB"]
+def test_a_compacted_window_has_the_shape_of_the_template(store: Store, chat_id: str) -> None:
+    window = ContextStoreWindow(store, model="gemma3:27b", budget=500)
+    questions = [HumanMessage("A"), HumanMessage("B")]
+    assert trimmed(window, chat_id, questions) == questions
+    assert trimmed(window, chat_id, [*turns(100), *questions])[-1].text == "A\n\nB"
 
 
 def test_a_question_is_stored_once_if_the_model_fails_at_first(store: Store, chat_id: str) -> None:
@@ -258,11 +252,13 @@ def test_an_erased_message_does_not_return_as_the_last_one(store: Store, chat_id
         assert "hunter2" not in str(trimmed(window, chat_id, said))
 
 
-def test_a_call_without_a_result_gets_a_marker(store: Store, chat_id: str) -> None:
+def test_a_call_without_a_result_gets_a_marker_after_a_compaction(
+    store: Store, chat_id: str
+) -> None:
     call = AIMessage("", tool_calls=[{"id": "c1", "name": "find", "args": {}}])
     messages = [HumanMessage("Find it."), call, HumanMessage("Never mind.")]
-    kept = trimmed(ContextStoreWindow(store), chat_id, messages)
-    assert [message.type for message in kept] == ["human", "ai", "tool", "human"]
+    kept = trimmed(ContextStoreWindow(store, budget=500), chat_id, [*turns(100), *messages])
+    assert [message.type for message in kept[-4:]] == ["human", "ai", "tool", "human"]
 
 
 def test_repeated_ids_and_artifacts_reach_the_model(store: Store, chat_id: str) -> None:
@@ -275,7 +271,14 @@ def test_repeated_ids_and_artifacts_reach_the_model(store: Store, chat_id: str) 
         question,
     ]
     kept = trimmed(ContextStoreWindow(store), chat_id, messages)
-    assert kept == [*messages[:3], HumanMessage(question.content)]
+    assert kept == messages
+
+
+def test_a_hidden_message_is_not_sent(store: Store, chat_id: str) -> None:
+    window, messages = ContextStoreWindow(store), turns(3)[:-1]
+    trimmed(window, chat_id, messages)
+    store.context(chat_id).hide(3)
+    assert messages[2] not in trimmed(window, chat_id, messages)
 
 
 def test_a_run_without_a_thread_is_rejected(store: Store) -> None:

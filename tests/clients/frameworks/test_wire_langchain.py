@@ -2,6 +2,7 @@
 
 import json
 import threading
+import uuid
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from functools import cache
@@ -83,7 +84,7 @@ class Wire(HTTPServer):
     def request(self, provider: str, messages: list[Any], *middleware: Any, **named: Any) -> Json:
         named = {"tools": [tool("find")], "middleware": middleware, **named}
         agent = create_agent(self.model(provider), **named)
-        return self.last_request(agent, {"messages": deepcopy(messages)})
+        return self.last_request(agent, {"messages": deepcopy(messages)}, uuid.uuid4().hex)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -210,11 +211,13 @@ CHATS["claude", "summary"] = [ASK, AIMessage([{"type": "compaction", "content": 
 
 
 @pytest.mark.parametrize(("provider", "name"), CHATS)
-def test_below_the_budget_the_request_is_the_same(provider: str, name: str, wire: Wire) -> None:
+def test_below_the_budget_the_request_is_the_same(
+    provider: str, name: str, window: Any, wire: Wire
+) -> None:
     for system in (None, SystemMessage([text("Be brief."), text("Be kind.")])):
         own, ours = (
             wire.request(provider, CHATS[provider, name], *line, system_prompt=system)
-            for line in ([], [WindowMiddleware(budget=8_000 if provider == "ollama" else 100_000)])
+            for line in ([], [window(budget=8_000 if provider == "ollama" else 100_000)])
         )
         assert unmarked(ours) == unmarked(own)
         assert breakpoints(own) <= breakpoints(ours) <= 4
@@ -339,6 +342,28 @@ def test_ollamas_context_length_is_the_default_budget(wire: Wire) -> None:
     windows: list[Any] = []
     body = wire.request("ollama", [ASK, *steps(40)], WindowMiddleware(on_window=windows.append))
     assert windows[0].token_budget == 6_144 and len(str(body).split()) < 6_144
+
+
+def test_the_store_fits_ollamas_context_length(wire: Wire, store: Any, chat_id: str) -> None:
+    agent = create_agent(wire.model("ollama"), middleware=[ContextStoreWindow(store)])
+    wire.last_request(agent, {"messages": [ASK]}, chat_id)
+    assert (
+        store.request("GET", f"{store.context(chat_id)._calls.path}/context")["token_budget"]
+        == 6_144
+    )
+
+
+@pytest.mark.parametrize("key", [("converse", "cache point"), ("claude", "blocks only")])
+def test_native_blocks_outlast_a_compaction_by_the_store(key: Any, wire: Wire, store: Any) -> None:
+    chat = [HumanMessage("Begin."), *steps(20), AIMessage("Done."), *CHATS[key]]
+    sent = str(wire.request(key[0], chat, ContextStoreWindow(store, budget=6_000))["messages"])
+    expected = "'Rows'" if key[0] == "converse" else "'tool_use_id': 'a'"
+    assert sent.count("row 99 ") < 20 and expected in sent
+
+
+def test_a_large_result_without_a_call_is_not_sent(window: Any, wire: Wire) -> None:
+    chat = [ASK, step("a", ROWS * 30)[1], HumanMessage("Well?")]
+    assert str(wire.request("chat", chat, window(budget=4_000))).count("row 99 ") < 10
 
 
 def test_claude_loses_the_thinking_that_a_compaction_has_overtaken(wire: Wire) -> None:

@@ -10,6 +10,7 @@ message has a digest of the conversation up to it, so the head of a branch prove
 
 import asyncio
 import json
+import mimetypes
 import posixpath
 import re
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -41,11 +42,12 @@ from langgraph.config import get_config
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, NotFound
 from contextstore.core.keywords import checked_keywords
-from contextstore.core.messages import JsonObject, encode, json_value
+from contextstore.core.messages import JsonObject, encode, is_compressed, json_value
 from contextstore.core.responses import Window
-from contextstore.frameworks.blanks import ERASED_TEXT
+from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.metadata import Metadata, metadata_for
+from contextstore.frameworks.model_calls import stale_seqs
 from contextstore.policies import Policy
 from contextstore.store import PAGE, Context, Store
 
@@ -61,13 +63,16 @@ BATCH_BYTES = 2 << 20
 """Size at which a batch is closed. One more message still fits the server's default limit."""
 TRIES_MAX = 10
 """Maximum attempts to read the window while other runs append to the same thread."""
+BREAKPOINTS = ("cache_control", "prompt_cache_breakpoint")
+"""The fields that make a content block a cache breakpoint."""
 CACHED_ON_BEDROCK = re.compile(r"claude-(?![123v]|instant)")
 """Matches Claude 4 and later. Bedrock rejects cache points for most older models."""
 
 
 class ContextStoreWindow(AgentMiddleware):
     """Gives the model the window of the conversation, where it would get all messages of the
-    graph's state.
+    graph's state. Until the window leaves out or adds something, the model gets the graph's own
+    messages, with cache breakpoints.
 
     The messages are kept in the context with the thread's id. A conversation that does not continue
     it, as after an edit or in a sub-agent, is another branch of that context.
@@ -77,7 +82,8 @@ class ContextStoreWindow(AgentMiddleware):
 
     Args:
         store: The client.
-        budget: Maximum size of a request in tokens; by default what the model takes.
+        budget: Maximum size of a request in tokens; by default what the model takes, or what fits
+            Ollama's `num_ctx`.
         model: The real name of the model, if the agent knows it by an alias.
         policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
@@ -100,7 +106,8 @@ class ContextStoreWindow(AgentMiddleware):
     ) -> None:
         super().__init__()
         self._store = store
-        self._open = partial(store.context, budget=budget, policy=policy, retention=retention)
+        self._open = partial(store.context, policy=policy, retention=retention)
+        self._budget = budget
         self._model = model
         self._metadata = metadata
         self._cache_marks = cache_marks
@@ -123,7 +130,8 @@ class ContextStoreWindow(AgentMiddleware):
         `ValueError` if the run has no `thread_id`."""
         system = SystemMessage(instructions) if isinstance(instructions, str) else instructions
         given = convert_to_messages(messages)
-        return self._input(given, _model_name(model), system, tools, self._cache_marks)
+        budget = _ollama_budget(model, {})
+        return self._input(given, _model_name(model), budget, system, tools, self._cache_marks)
 
     def delete_thread(self, thread_id: str) -> None:
         """Erase the context of a thread for good, and the checkpoints of a `ContextStoreSaver`."""
@@ -189,6 +197,7 @@ class ContextStoreWindow(AgentMiddleware):
         messages = self._input(
             request.messages,
             model,
+            _ollama_budget(request.model, settings),
             request.system_message,
             tools,
             cache_marks,
@@ -202,6 +211,7 @@ class ContextStoreWindow(AgentMiddleware):
         self,
         given: Sequence[BaseMessage],
         model: str | None,
+        budget: int | None,
         system: SystemMessage | None,
         tools: Sequence[Any] | None,
         cache_marks: bool,
@@ -212,6 +222,7 @@ class ContextStoreWindow(AgentMiddleware):
             return [system] if system else []
         chat = self._chat(
             model=self._model or model,
+            budget=self._budget or budget,
             instructions=_instructions(system) if system else ...,
             tools=... if tools is None else [*map(_definition, tools)],
         )
@@ -222,13 +233,20 @@ class ContextStoreWindow(AgentMiddleware):
             window = read()
             if _branch(window)[-1:] != [head]:  # Another run of the thread has moved the head.
                 window = read(at_version=version)
-            if _branch(window)[-1:] == [head]:
-                return _with_system(window, _messages_in(window, given), system)
+            if _branch(window)[-1:] != [head]:
+                continue
+            own = [system, *given] if system else list(given)
+            shown = _with_system(window, _messages_in(window, given), system)
+            has_policys_prompt = system is None and window.body.get("instructions_tokens")
+            if shown == own or has_policys_prompt or not _is_untouched(chat, window):
+                return shown
+            return _with_breakpoints_of(shown, own)
         raise _contended()
 
     def _chat(self, **settings: Any) -> Context:
         metadata = metadata_for(self._metadata, get_config()) or None
-        return self._open(_thread_id(), metadata=metadata, **{"model": self._model, **settings})
+        settings = {"model": self._model, "budget": self._budget, **settings}
+        return self._open(_thread_id(), metadata=metadata, **settings)
 
 
 def _thread_id() -> str:
@@ -246,12 +264,22 @@ def _model_name(model: Any) -> str | None:
     return parameters.get("ls_model_name") or None
 
 
+def _ollama_budget(model: Any, settings: Mapping[str, Any]) -> int | None:
+    """Return the budget for Ollama's `num_ctx`, if it is set. Ollama truncates a longer request
+    without an error."""
+    own = {name: getattr(model, name, None) for name in ("num_ctx", "num_predict")}
+    options = settings.get("options") or own
+    if not (context_tokens := options.get("num_ctx")):
+        return None
+    response_tokens = max(options.get("num_predict") or 0, context_tokens // 4)
+    return int(context_tokens - min(response_tokens, context_tokens // 2))
+
+
 def _instructions(system: SystemMessage) -> str | list[Any]:
     content: str | list[Any] = system.content
     if isinstance(content, str):
         return content
-    blocks = ({"type": "text", "text": each} if isinstance(each, str) else each for each in content)
-    return [each for each in blocks if "cachePoint" not in each]
+    return [_typed(each) for each in _blocks(system) if "cachePoint" not in each]
 
 
 def _has_cache_point(message: BaseMessage | None) -> bool:
@@ -375,6 +403,7 @@ def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[Jso
             data["id"] = None
         ids.add(data["id"])
         digest.update((message.response_metadata.get(ERASED) or _digest(data)).encode())
+        data |= _readable_fields(message)
         own = {OWN_FIELD: {"digest": digest.hexdigest()}}
         data["metadata"] = {
             **_origin(message, calls, skills),
@@ -383,6 +412,39 @@ def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[Jso
         }
         stored.append(value)
     return stored
+
+
+def _readable_fields(message: BaseMessage) -> JsonObject:
+    """Return replacements for the fields that the server would reject or overlook: blocks without
+    a type, and calls that are only in the content."""
+    if isinstance(message.content, str) or isinstance(message, ToolMessage):
+        return {}
+    kept = (each for each in message.content if isinstance(each, str) or [*each] != ["cachePoint"])
+    fields: JsonObject = {"content": [*map(_typed, kept)]}
+    if isinstance(message, AIMessage) and not (message.tool_calls or message.invalid_tool_calls):
+        for block in message.content:
+            match block:
+                case {"type": "tool_use", "id": id, "name": name, "input": dict(arguments)}:
+                    call = {"type": "tool_call", "id": id, "name": name, "args": arguments}
+                    fields.setdefault("tool_calls", []).append(call)
+    return fields
+
+
+def _typed(block: Any) -> Any:
+    """Convert a block without a type, such as Bedrock's, to one of LangChain's standard blocks."""
+    match block:
+        case str() | {"type": str()}:
+            return block
+        case {"text": str()}:
+            return {**block, "type": "text"}
+    for key, kind in (("image", "image"), ("video", "video"), ("document", "file")):
+        match block.get(key):
+            case {"format": format, "source": {"bytes": data}, **rest}:
+                mime_type = f"{kind}/{format}"
+                if kind == "file":
+                    mime_type = mimetypes.guess_type(f"a.{format}")[0] or f"application/{format}"
+                return {**rest, "type": kind, "mime_type": mime_type, "base64": json_value(data)}
+    return {"type": "non_standard", "value": block}
 
 
 def _origin(
@@ -489,6 +551,63 @@ def _seqs(ranges: Iterable[JsonObject]) -> list[int]:
     return [seq for each in ranges for seq in range(each["from_seq"], each["to_seq"] + 1)]
 
 
+def _is_untouched(chat: Context, window: Window) -> bool:
+    """Whether a window differs from its branch only by repairs and conversions, which are
+    LangChain's business."""
+    has_too_many_files = any(each["code"] == "media_over_limit" for each in window.omitted)
+    if has_too_many_files or stale_seqs(window) or any(map(is_compressed, window.explanation)):
+        return False
+    absent = [each for each in window.explanation if each["state"] not in ("here", "other_branch")]
+    if _seqs(absent) != blank_seqs(window):
+        return False
+    # A blank message may be the copy of a tombstone, or a large result without its call.
+    seqs, room_tokens = set(_seqs(absent)), window.token_budget - window.used_tokens
+    while seqs:
+        first, limit = min(seqs), min(max(seqs) - min(seqs) + 1, PAGE)
+        page = chat.page(after_seq=first - 1, limit=limit, branch="all", media="reference")
+        blanks = [each for each in page.messages if each["seq"] in seqs]
+        room_tokens -= sum(each.get("token_count", 0) for each in blanks)
+        if not blanks or room_tokens < 0 or any(each.get("erased") for each in blanks):
+            return False
+        seqs -= {each["seq"] for each in blanks}
+    # Only this format shows which messages the policy has added.
+    messages = chat.window("parts", at_version=window.version).messages
+    return all(each["seq"] or each["metadata"].get("marker") for each in messages)
+
+
+def _with_breakpoints_of(shown: list[BaseMessage], own: list[BaseMessage]) -> list[BaseMessage]:
+    """Return the graph's messages with the cache breakpoints that the window has added."""
+    marked = list(own)
+    marked_by_app = {(each.type, each.id) for each in own if _breakpoint(each)}
+    for position, message in enumerate(shown):
+        if not (fields := _breakpoint(message)) or (message.type, message.id) in marked_by_app:
+            continue
+        # Repairs change the number of messages, but a breakpoint is always near one of the ends.
+        is_near_end = message.type != "system" and position >= len(shown) - 3
+        at = position + len(own) - len(shown) if is_near_end else position
+        if 0 <= at < len(own) and own[at].type == message.type and not _breakpoint(own[at]):
+            marked[at] = _with_breakpoint(own[at], fields)
+    return marked
+
+
+def _breakpoint(message: BaseMessage) -> JsonObject:
+    return {name: each[name] for each in _blocks(message) for name in BREAKPOINTS if name in each}
+
+
+def _with_breakpoint(message: BaseMessage, fields: JsonObject) -> BaseMessage:
+    blocks = _blocks(message)
+    for at in reversed(range(len(blocks))):
+        if blocks[at].get("type") == "text" and blocks[at]["text"].strip():
+            blocks[at] = blocks[at] | fields
+            return message.model_copy(update={"content": blocks})
+    return message
+
+
+def _blocks(message: BaseMessage) -> list[JsonObject]:
+    content = [message.content] if isinstance(message.content, str) else message.content
+    return [{"type": "text", "text": each} if isinstance(each, str) else each for each in content]
+
+
 def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessage]:
     """Return the window's messages. Each unchanged message is the graph's own object."""
     by_id = {each.id: each for each in given}
@@ -502,7 +621,9 @@ def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessa
 
 
 def _sent_fields(message: BaseMessage) -> JsonObject:
-    return {name: value for name, value in message if name != "artifact"}
+    return {name: value for name, value in message if name != "artifact"} | _readable_fields(
+        message
+    )
 
 
 def _with_system(
