@@ -1,10 +1,12 @@
 """The library's middleware for LangChain's agents, and what it shares with the store's."""
 
 import re
+import threading
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+from deepagents import create_deep_agent
 from langchain.agents import create_agent
 from langchain.agents.middleware import AgentMiddleware
 from langchain.agents.structured_output import ProviderStrategy, ToolStrategy
@@ -158,3 +160,38 @@ def test_the_store_shows_one_chat_with_its_usage_and_settings(store: Store, chat
     # Nothing between the calls of the model has changed the window's settings.
     body = store.request("GET", f"{store.context(chat_id)._calls.path}/context")
     assert body["instructions"] == "Be brief."
+
+
+def test_parallel_sub_agents_have_their_own_branches(store: Store, chat_id: str) -> None:
+    tasks = ["Apples", "Pears", "Plums"]
+    together, calls = threading.Barrier(len(tasks), timeout=60), dict.fromkeys(tasks, 0)
+    thinking = {"type": "thinking", "thinking": "Hm.", "signature": "c2ln"}
+
+    def find(task: str) -> str:
+        """Find rows."""
+        together.wait()
+        return f"{task}\n{ROWS[:8_000]}"
+
+    def answer(messages: list[BaseMessage]) -> AIMessage:
+        if messages[1].text != "Count.":
+            (task,) = [each for each in tasks if each in str(messages)]
+            assert str(messages).count("row 99 ") < 5
+            calls[task] += 1
+            call = {"id": f"c{calls[task]}", "name": "find", "args": {"task": task}}
+            return AIMessage(task, tool_calls=[call] if calls[task] <= 6 else [])
+        kind = {"subagent_type": "general-purpose"}
+        started = [
+            {"id": each, "name": "task", "args": {"description": each, **kind}} for each in tasks
+        ]
+        return AIMessage("Done.") if messages[2:] else AIMessage([thinking], tool_calls=started)
+
+    model, line = (
+        Model(model="claude-opus-5-5", answer=answer),
+        [ContextStoreWindow(store, budget=16_000)],
+    )
+    agent = create_deep_agent(model, [find], system_prompt="Hi.", middleware=line)
+    state = ask(agent, chat_id, [HumanMessage("Count.")])
+
+    assert [each.text for each in state] == ["Count.", "", *tasks, "Done."]
+    assert [each["id"] for each in store.context(chat_id).history()] == [each.id for each in state]
+    assert model.inputs[-1][2].content == [thinking]

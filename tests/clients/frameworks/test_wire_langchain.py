@@ -477,18 +477,21 @@ def test_deepagents_skills_and_memory_are_counted(wire: Wire) -> None:
     assert len(windows[0].request["instructions"]) == pytest.approx(len(sent), rel=0.05)
 
 
-def test_deepagents_sub_agent_gets_a_window(wire: Wire) -> None:
+def test_deepagents_sub_agent_gets_a_window(window: Any, wire: Wire, chat_id: str) -> None:
     wire.script = [use("t", "task", description="Count them.", subagent_type="general-purpose")]
     wire.script += [use(f"a{number}") for number in range(8)]
-    agent = deep_agent(wire, "claude", WindowMiddleware(budget=16_000))
-    sent = str(wire.last_request(agent, {"messages": [ASK]})["messages"])
+    agent = deep_agent(wire, "claude", window(budget=16_000))
+    sent = str(wire.last_request(agent, {"messages": [ASK]}, chat_id)["messages"])
+    assert max(map(breakpoints, wire.bodies)) <= 4
     assert "Count them." in sent and "a7" in sent and sent.count("row 99 ") < 20
 
 
-def test_deepagents_does_not_summarize_the_whole_state(wire: Wire) -> None:
+def test_deepagents_does_not_summarize_the_whole_state(
+    window: Any, wire: Wire, chat_id: str
+) -> None:
     chat = [ASK, *(each for n in range(40) for each in step(f"a{n}", ROWS * 12))]
-    agent = deep_agent(wire, "chat", WindowMiddleware(budget=16_000))
-    body = wire.last_request(agent, {"messages": chat})
+    agent = deep_agent(wire, "chat", window(budget=16_000))
+    body = wire.last_request(agent, {"messages": chat}, chat_id)
     assert wire.bodies == [body] and "tools" in body and len(str(body).split()) < 16_000
 
 

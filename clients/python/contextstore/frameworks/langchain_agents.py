@@ -13,6 +13,7 @@ import json
 import mimetypes
 import posixpath
 import re
+import sys
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -78,7 +79,8 @@ class ContextStoreWindow(AgentMiddleware):
     it, as after an edit or in a sub-agent, is another branch of that context.
 
     The model, the system prompt, the tools and the response format are taken from each call. Put it
-    last in the list of middleware, so that it counts what the others add.
+    last in the list of middleware, so that it counts what the others add. In deepagents, it
+    replaces the built-in summarization.
 
     Args:
         store: The client.
@@ -111,6 +113,15 @@ class ContextStoreWindow(AgentMiddleware):
         self._model = model
         self._metadata = metadata
         self._cache_marks = cache_marks
+
+    @property
+    def name(self) -> str:
+        """The name by which a framework tells middleware apart."""
+        # Only under this name does deepagents remove its summarizer, which would read the whole
+        # state, and pass the middleware on to its sub-agent. But `create_agent` rejects a repeated
+        # name, and its list may have LangChain's summarizer. So the name depends on the caller.
+        caller = sys._getframe(1).f_globals.get("__name__", "")
+        return "SummarizationMiddleware" if caller == "deepagents.graph" else type(self).__name__
 
     def trim(
         self,
@@ -185,6 +196,7 @@ class ContextStoreWindow(AgentMiddleware):
         # LangChain's caching middleware may have set breakpoints, and Claude accepts only four.
         # In deepagents it always runs, but after this middleware.
         is_deep = get_config().get("metadata", {}).get("ls_integration") == "deepagents"
+        is_deep |= get_config().get("configurable", {}).get("ls_agent_type") == "subagent"
         is_cached = "cache_control" in settings or (is_deep and "ChatAnthropic" in classes)
         cache_marks = self._cache_marks and not is_cached
         if cache_marks and "ChatBedrockConverse" in classes:
