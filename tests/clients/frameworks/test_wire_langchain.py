@@ -507,3 +507,13 @@ def test_a_loaded_skill_stays(is_pinned: bool, window: Any, wire: Wire, chat_id:
     body = wire.last_request(agent, {"messages": later}, chat_id)
     assert str(body).count("count twice") == 200 and str(body).count("row 99 ") < 30
     assert breakpoints(body) <= 4
+
+
+def test_a_short_chat_gets_the_quotes_of_other_chats(wire: Wire, store: Any, chat_id: str) -> None:
+    settings = {"policy": {"recall": {"when": "always", "scope": "user"}}}
+    settings["metadata"] = {"user": chat_id}
+    earlier = store.context(f"{chat_id}-earlier", **settings)
+    earlier.append({"role": "user", "content": "The code of my locker is 4711."})
+    agent = create_agent(wire.model("chat"), middleware=[ContextStoreWindow(store, **settings)])
+    question = {"messages": [HumanMessage("What is the code of my locker?")]}
+    assert "4711" in str(wire.last_request(agent, question, chat_id))

@@ -583,8 +583,10 @@ def _is_untouched(chat: Context, window: Window) -> bool:
             return False
         seqs -= {each["seq"] for each in blanks}
     # Only this format shows which messages the policy has added.
-    messages = chat.window("parts", at_version=window.version).messages
-    return all(each["seq"] or each["metadata"].get("marker") for each in messages)
+    parts = chat.window("parts")  # A read at a version would lack the quotes of other chats.
+    if parts.version != window.version:
+        parts = chat.window("parts", at_version=window.version)
+    return all(each["seq"] or each["metadata"].get("marker") for each in parts.messages)
 
 
 def _with_breakpoints_of(shown: list[BaseMessage], own: list[BaseMessage]) -> list[BaseMessage]:
@@ -633,9 +635,8 @@ def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessa
 
 
 def _sent_fields(message: BaseMessage) -> JsonObject:
-    return {name: value for name, value in message if name != "artifact"} | _readable_fields(
-        message
-    )
+    fields = {name: value for name, value in message if name != "artifact"}
+    return fields | _readable_fields(message)
 
 
 def _with_system(
