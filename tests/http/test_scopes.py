@@ -116,7 +116,14 @@ def requests(route: Route) -> Iterator[tuple[str, Any]]:
     """Path and body of each request for a route."""
     bodies = [("", example.body) for example in examples_by_name().get(route.name, [])]
     path = route.path.format(
-        id="chat-1", seq=1, message_id="m-1", node="n1", shard=0, sha256="0" * 64, name="{name}"
+        id="chat-1",
+        lease="l-1",
+        seq=1,
+        message_id="m-1",
+        node="n1",
+        shard=0,
+        sha256="0" * 64,
+        name="{name}",
     )
     for query, body in [*MORE_REQUESTS.get(route.name, []), *bodies] or [("", None)]:
         for name in POLICIES if "{name}" in path else [""]:
