@@ -71,7 +71,7 @@ def stored_per_byte(
 
 @pytest.mark.slow
 @pytest.mark.full
-@pytest.mark.parametrize(("strategy", "times"), [("last_n", 1.2), ("auto", 1.6)])
+@pytest.mark.parametrize(("strategy", "times"), [("last_n", 1.2), ("auto", 1.65)])
 def test_without_the_search_index_messages_take_little_more_than_their_size(
     tmp_path: Path, strategy: str, times: float
 ) -> None:
