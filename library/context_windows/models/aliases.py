@@ -48,8 +48,9 @@ def _is_recognized(model: ModelProfile) -> bool:
 def _is_named_after(alias: ModelProfile, model: ModelProfile) -> bool:
     """Whether an unknown name only adds a label to the model's, as in `gpt-5-eastus2`. The digits
     of such a label are not a version."""
-    pattern = re.escape(model.name) + r"(?:-[a-z]|\[)"
-    return not alias.is_known and re.match(pattern, alias.name) is not None
+    if alias.is_known or not alias.name.startswith(model.name):
+        return False
+    return re.match(r"-[a-z]|\[", alias.name.removeprefix(model.name)) is not None
 
 
 @lru_cache(maxsize=1024)
