@@ -44,7 +44,7 @@ def kubernetes() -> Iterator[Kind | Localkube]:
 def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube) -> None:
     old_source = built_release(PREVIOUS, "wheel")
     kubernetes.build_release(f"{REPOSITORY}:{OLD_VERSION}", old_source)
-    # Until it is released, this build has the version number of its predecessor.
+    # Between releases, a build still has the version number of the last one, so raise it.
     kubernetes.build(f"{REPOSITORY}:{NEXT_VERSION}", next_dockerfile(IMAGE, levels=0))
     postgres = PostgresPod("default", kubernetes.postgres_image())
     postgres.start("secret")
