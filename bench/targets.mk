@@ -55,7 +55,7 @@ bench-recordings: setup ## Append the traffic that pydantic-ai, rig or ruby_llm 
 
 bench-langchain-cassettes: setup ## Send the requests that LangChain has recorded through its middleware (DATA="CHECKOUT …"; 1 min)
 	PYTHONPATH=tests $(BIN)/python -c "from support.machine.environments import PYTHON_SDKS; PYTHON_SDKS.install()"
-	PYTHONPATH=windows build/frameworks/bin/python bench/windows/langchain_cassettes.py $(DATA)
+	PYTHONPATH=library build/frameworks/bin/python bench/windows/langchain_cassettes.py $(DATA)
 
 SEEDS ?= 150
 SEED ?= 1
