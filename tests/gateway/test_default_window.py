@@ -283,6 +283,11 @@ def test_w14_passing_text_does_not_move_the_beginning_of_a_window(window: Window
     assert 3 <= sum(new[: len(old) - 1] != old[:-1] for old, new in pairwise(sent)) <= 5
 
 
+def test_w14_passing_text_does_not_move_the_beginning_in_the_library():
+    sent = [fit(each, model=MODEL, budget=BUDGET).messages for each in with_passing_text(40)]
+    assert sum(new[: len(old) - 1] != old[:-1] for old, new in pairwise(sent)) == 3
+
+
 def test_w14_passing_text_does_not_spoil_claudes_cache():
     blocks, cache = BlockReader("anthropic", CLAUDE, "o200k_base"), PromptCache(ANTHROPIC)
     requests = (fit(each, model=CLAUDE, format="anthropic") for each in with_passing_text(60))

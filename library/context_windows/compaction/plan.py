@@ -376,8 +376,7 @@ def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:
     before, tokens = window.items, window.tokens
     window.replace_items(without_lists(before))
     room, listed = plan.room(window), tokens - window.tokens
-    reserved = min(listed, share(room, NOTES_SHARE))
-    reserved += min(share(room, NEW_NOTES_SHARE), NEW_NOTES_TOKENS_MAX)
+    reserved = min(listed, share(room, NOTES_SHARE)) + _new_notes_tokens(room)
     items_max = max(1, plan.items_max - (len(before) - window.count))
     inner = replace(
         plan,
@@ -392,6 +391,10 @@ def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:
     wanted = max(free - growth, free // 2, min(free, share(room, NOTES_SHARE_MIN)))
     _add_notes(window, plan, before, free, min(wanted, share(room, NOTES_SHARE)))
     return replace(outcome, changed=window.items != before)
+
+
+def _new_notes_tokens(room: int) -> int:
+    return min(share(room, NEW_NOTES_SHARE), NEW_NOTES_TOKENS_MAX)
 
 
 def regroup_notes(window: Window, plan: Plan) -> None:
@@ -846,7 +849,11 @@ def _even_goal(window: Window, plan: Plan) -> int:
     if not (items and items[-1].is_plain):
         return target
     question = items[-1].tokens if items[-1].is_question() else 0
-    full = share(plan.room(window), plan.trigger_ratio) - plan.list_tokens
+    room = plan.room(window)
+    if plan.marks_gaps:
+        # Until this compaction, messages could also fill what is now set aside for new notes.
+        room += _new_notes_tokens(room + plan.notes_tokens)
+    full = share(room, plan.trigger_ratio) - plan.list_tokens
     removed = full - share(target, STEP_TARGET)
     return min(window.tokens - window.prefix_tokens - removed, target + min(question, target // 2))
 
