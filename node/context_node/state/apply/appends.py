@@ -1,9 +1,9 @@
-"""Appends messages to the history and the window, and compacts the window if necessary.
+"""Appends messages to a chat's history and its window, and compacts the window if necessary.
 
-A streaming answer is saved by appending it repeatedly under the same id. It can be updated in this
-way while it is *open*: appended with `open`, or with an unfinished AI SDK part. Updating the
-window's last message is as cheap as an append, but updating an earlier one works on the whole
-window.
+A streaming answer is saved by appending it again and again under the same id. This works while the
+message is *open*, meaning that the client sent it with the `open` flag or with unfinished AI SDK
+content. Updating the window's last message is as cheap as an append. Updating an earlier one has to
+process the whole window.
 """
 
 import re
@@ -84,8 +84,8 @@ from context_windows.window.window import Window
 
 # Replicas must agree on this value, which is part of revision 1 of the state machine.
 QUESTIONS_MAX = 8
-"""The number of recent user messages for which a context remembers when they arrived. If a user
-writes again before the answer comes, this tells which message the answer belongs to."""
+"""A context remembers the arrival of this many of its latest user messages. If a user sends a
+second question before the first is answered, that lets the answer be placed after the right one."""
 
 PREVIEW_CHARS_MAX = 100
 _PREVIEW_READ_CHARS_MAX = 4_096
@@ -95,33 +95,40 @@ _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
-    """Describes an append that resends an unfinished message, to update it or to add messages after
-    it."""
+    """Describes an append that includes a streaming message which is already stored. A client sends
+    such an append to update that message, or to add new messages after it."""
 
     rows: list[IdRow]
-    """The stored seq, version and content hash of each message that the append sends again."""
+    """An append may repeat messages that are already stored, as when it updates a streaming answer.
+    This holds the stored seq, version and content hash of each repeated message."""
     position: int | None
-    """The position in `rows` of the revised message. None if the append only adds messages."""
+    """The index, among an append's messages, of the streaming message whose content is being
+    updated. None if the append changes no stored message and only adds new ones."""
 
 
 class Thinking(NamedTuple):
-    """Tracks whether the window has changed since the model wrote the parts of an unfinished
-    answer.
+    """Tracks how much of the reasoning in an unfinished answer is out of date.
 
-    An agent's answer can span several model calls, with a compaction in between. Claude refuses
-    reasoning that was written before such a change. We call those parts *overtaken*.
+    An agent's answer can span several model calls, and the window may be compacted between them.
+    Claude refuses reasoning that was written before such a change. The code calls the content from
+    before the change *overtaken*.
     """
 
     window_version: int
-    """The version of the newest window that the model read."""
+    """The version of the most recent window that the model was given while it wrote this answer."""
     overtaken_call: str | None = ""
-    """If the window changed in the middle of an answer, the tool call id of the last part written
-    before the change. "" means that no part is outdated. None means that the last outdated part has
-    no call id, so all parts count as outdated."""
+    """Marks where the outdated reasoning in an unfinished answer ends.
+
+    If the window is compacted midway through an agent's answer, the reasoning written so far
+    becomes invalid. This is the id of the tool call at that point. It is "" if nothing is outdated.
+    It is None if there was no tool call at that point, and then the whole answer counts as
+    outdated.
+    """
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """Return how many leading parts of an answer the model wrote before the window was changed,
-        for example by a compaction. Their reasoning is no longer valid."""
+        """Return how many of an answer's content parts (reasoning, text, tool calls) were written
+        before the window was last compacted or edited. The reasoning in those parts is no longer
+        valid."""
         if self.overtaken_call == "":
             return 0
         # Find the boundary by tool call id, not by position, because an app may omit reasoning
@@ -138,7 +145,11 @@ class Thinking(NamedTuple):
 
 
 def append(state: ShardState, index: int, command: AppendMessages, found: Found) -> CommandOutcome:
-    """Apply an append. Raises an `ApiError`; the state is then unchanged."""
+    """Apply a command that appends messages to a context, or updates a streaming message.
+
+    `index` is the command's Raft log index, and `found` holds the database rows needed to recognise
+    a retry. If the command is refused, this raises `ApiError` and changes nothing.
+    """
     context = state.contexts.get(command.context_id)
     check_messages_to_append(command.messages)
     for message in command.messages:
@@ -177,7 +188,8 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
 
 
 def _create_context(state: ShardState, index: int, command: AppendMessages) -> Context:
-    """Create the missing context for an append, or raise an `ApiError` without creating it."""
+    """Create the context that an append is addressed to, when it does not exist yet. Raises
+    `ApiError` and creates nothing if the append did not ask for this or is invalid."""
     if command.create is None or (command.parent is not None and command.parent.seq):
         raise not_found(command.context_id)
     check_guards(command, 0, 0)
@@ -194,8 +206,7 @@ def _create_context(state: ShardState, index: int, command: AppendMessages) -> C
 
 def _branch_off(state: ShardState, context: Context, command: AppendMessages) -> CommandOutcome:
     """Append messages after an earlier message, as when a user edits a question or regenerates an
-    answer. If the chat does not currently end at that message, first switch to its branch, which
-    increments the context's version once more."""
+    answer."""
     meta, switch = context.meta, None
     if command.parent is not None:
         switch = prepare_switch(state, context, command.parent, command.rules)
@@ -207,6 +218,7 @@ def _branch_off(state: ShardState, context: Context, command: AppendMessages) ->
     missing = missing_calls(window, command.messages) if parent else []
     _check_found(command, missing)
     # All checks have passed. Nothing below may raise, because the state changes from here on.
+    # The switch increments the context's version, and the append then does so again.
     if switch is not None:
         carry_out_switch(state, context, switch, command.rules)
     result, event = _carry_out_append(
@@ -244,7 +256,8 @@ def _revise(
         former, window = _prepare_revision(context, rows[position])
         head = meta.tree.parent(seq) if former.is_at_end else head
         joining = (revised, *new) if former.is_in_window else new
-        # The leader may have found the call in the revision that is replaced.
+        # A tool call that the leader found in this message's old content must not be brought back,
+        # because that content is being replaced.
         found = [
             FoundCall(each.call_id) if any(row.seq == seq for row in each.unit) else each
             for each in command.found
@@ -262,9 +275,8 @@ def _revise(
 
 
 def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
-    """Prepare to update a streaming message. Return the message's state so far, and the window to
-    put the update into. If the message is last in the window, the returned window lacks it, so that
-    the update can simply be appended."""
+    """Prepare to update the streaming message that `row` identifies. Return the message's current
+    state, and the window into which the new content should go."""
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
     assert opened is not None
@@ -274,13 +286,15 @@ def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", W
         window.unload_closed(seq)  # the message and its unit remain as `recent`
     items = window.recent if is_at_end else window.items if is_visible else ()
     own = [item for item in message_items(items) if item.seq == seq]
-    # If a compaction removed the message, it does not return. If it is missing although there was
-    # no rewrite, it never joined, because it had only results without a call.
+    # A message that compaction has removed does not return. But one that is missing although the
+    # window was never rewritten had nothing to show so far (only tool results without a call), so
+    # its update may join the window.
     is_blank = is_visible and (
         info.first_version > window.rewritten_version
         or all(part.is_unseen() for part in info.parts)
     )
     is_listed = any(entry.seq == seq for entry in list_entries(items))
+    # A message at the window's end is taken out, so that its update can simply be appended.
     rest, is_rewritten = without_message(window, seq) if is_at_end else (window, False)
     former = FormerRevision(
         row=row,
@@ -299,16 +313,19 @@ def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", W
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
-    """Check an append of tool results whose calls (`missing`) are not in the window. Raise `Stale`
-    if the leader has not looked these calls up in the history, so that it does so and tries
-    again."""
+    """Check that an append carries the old tool calls that its tool results answer.
+
+    `missing` has the ids of the calls that are not in the window. If the leader has not looked them
+    all up in the chat's history, raise `Stale`, which makes it do so and try again.
+    """
     if not {found.call_id for found in command.found}.issuperset(missing):
         raise Stale("A tool call has left the window.", calls=missing)
 
 
 def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:
-    """Bring evicted tool calls back into the window, because their results have arrived. Return the
-    seqs of these calls."""
+    """Put evicted tool calls back into the window, because `command` appends their results.
+    `missing` has the ids of the calls. Return the seqs of the messages in which they were
+    restored."""
     if not missing:
         return []
     units = {found.call_id: found.unit for found in command.found}
@@ -338,20 +355,23 @@ class FormerRevision(NamedTuple):
     """Whether the message being updated was last in the window. In that case the update removes the
     old content and appends the new."""
     is_in_window: bool
-    """Whether the updated message belongs in the window."""
+    """Whether the streaming message should be in the window once it has been updated. It should not
+    if, for example, compaction has already evicted it."""
     is_rewritten: bool
-    """Whether the update changes the window anywhere but at its end."""
+    """Whether updating this streaming message changes earlier content of the window, rather than
+    only its end."""
     items: int
-    """The number of window items that were removed with the message's old content, to make way for
-    its update."""
+    """To update a streaming message at the end of the window, its old content is removed first.
+    This is the number of window entries that were removed."""
     shortened: MessageItem | None
-    """If compaction had truncated or dropped parts of the message, that shortened form, so that the
-    update can be shortened in the same way."""
+    """The streaming message as it appeared in the window, if compaction had shortened it, and
+    otherwise None. It is used to shorten the updated message in the same way."""
 
 
 class Resent(NamedTuple):
-    """The seq range of the messages that an append sent again, although they were already stored.
-    `tokens` is the size of those that it did not change."""
+    """Describes the messages in an append that were already stored, such as a streaming answer that
+    is saved again. It has their seq range, and the token count of those whose content is
+    unchanged."""
 
     first_seq: int
     last_seq: int
@@ -366,9 +386,14 @@ def _carry_out_append(
     former: FormerRevision | None = None,
     resent: Resent | None = None,
 ) -> CommandOutcome:
-    """Add the messages of a validated append, compact the window, and return the result. `late` has
-    the seqs of evicted tool calls that were put back into the window because this append has their
-    results."""
+    """Perform an append that has passed all checks: store its messages, and compact the window if
+    necessary.
+
+    Args:
+        late: The seqs of old tool calls that were put back into the window for this append.
+        former: The previous state of the streaming message that the append updates, if any.
+        resent: The messages in the request that were already stored, if any.
+    """
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
@@ -423,8 +448,12 @@ def _compact_after_append(
     former: FormerRevision | None,
     earlier_ms: int,
 ) -> tuple[Outcome, RecallResult | None]:
-    """Compact a window that has just received `items`, and recall earlier messages if the command
-    asks for it. `earlier_ms` is the time of the previous message, or 0 if there was none."""
+    """Compact the window after an append. If the command asks for it, also quote older messages
+    that are relevant to the user's new question.
+
+    `items` are the appended messages, and `earlier_ms` is the time of the message before them (0 if
+    none). Returns what compaction did, and a report on the quoting or None.
+    """
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
     is_revised_question = former is not None and position == 0
@@ -446,9 +475,12 @@ def _add_messages(
     former: FormerRevision | None,
     late: list[int],
 ) -> list[MessageItem]:
-    """Add an append's messages to the history and the window, and return their window items. If a
-    tool result or an answer must be inserted before the window's end, the affected seqs are added
-    to `late`."""
+    """Add an append's messages to the history and the window, and return them as window entries.
+
+    `former` is the previous state of the streaming message being updated, if any. `late` is an
+    output list. If a message is inserted before the window's end, as a delayed tool result is, the
+    affected seqs are added to it.
+    """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
     # An imported chat is dated by its first message, not by the import.
@@ -497,9 +529,11 @@ def _charge(
     message: PreparedMessage,
     former: FormerRevision | None,
 ) -> None:
-    """Add the tokens that a provider billed for a message to the usage statistics. Call this before
-    the message is added to the window, because the savings are estimated from the window that the
-    model read."""
+    """Add the tokens that a provider billed for a message to the usage statistics.
+
+    Call this before adding the message to the window. The statistics include the tokens saved by
+    compaction, and that estimate needs the window as the model saw it.
+    """
     usage = message.usage
     assert usage is not None
     at_ms = min(message.at_ms or state.clock_ms, state.clock_ms)
@@ -513,8 +547,11 @@ def _charge(
 
 def _saved_tokens(context: Context, billed: int, own: int) -> int:
     """Estimate how many input tokens a model call saved by getting the window instead of the whole
-    chat. `billed` is the provider's count of input tokens. `own` is the tokens of the answer that
-    are already stored, which were not input."""
+    chat.
+
+    `billed` is the provider's count of input tokens. If some of the call's answer has already been
+    stored, `own` is its token count, which is excluded because it was not input.
+    """
     meta, preamble = context.meta, extra_tokens(context.meta)
     window = whole = context.window.tokens - own
     if meta.window.trimmed_for:
@@ -535,11 +572,16 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: FormerRevision | None, late: list[int]
 ) -> None:
-    """After an append, finalize any streaming messages that are overdue, and record which earlier
-    messages have changed, so that a summary of their old content is refused (W6)."""
+    """Record which existing messages an append has changed, so that a summary of their old content
+    is refused. Also mark abandoned streaming messages as final.
+
+    `former` describes the streaming message that was updated, if any. `late` has the seqs of other
+    affected messages, such as a tool call whose result came late.
+    """
     meta = context.meta
     if meta.opened and meta.opened[0].seq < meta.last_seq:
         context.seal_overdue(state.clock_ms)
+    # A summary must not overwrite changes that its writer has not seen (W6).
     for call_seq in late:
         context.mark_rewritten(meta.version, call_seq, call_seq)
     if former is not None:
@@ -558,9 +600,11 @@ def _note_extension(
     former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
-    """Do the bookkeeping for an append that only added messages at the window's end: update the
-    list of message ranges that is saved for the window, and store a snapshot if the history alone
-    could not reproduce it."""
+    """Update what is stored about a window after an append that only added messages at its end.
+
+    `items_before` is the window's length before `added` joined it. Set `needs_record` to force a
+    snapshot of the window, which an ordinary append does not need.
+    """
     meta, window, first_seq = context.meta, context.window, added[0].seq
     context.note_joined(items_before, 0 if former is None else former.items)
     if first_seq == 1 and (former is None or window.stable_seq):
@@ -568,8 +612,8 @@ def _note_extension(
     elif window.stable_seq >= first_seq:
         # A message of the first append has grown.
         window.mark_stable(first_seq - 1, first_seq)
-    # A message that was pinned, cut or hidden, or that got a block, needs a record of the window,
-    # because the history does not show these changes.
+    # Past windows are normally reconstructed from the history. That does not show whether a message
+    # was pinned, truncated, hidden or given quotes, so these cases need a snapshot.
     if (
         needs_record
         or (former is not None and former.opened.is_recorded)
@@ -585,7 +629,11 @@ def _record_message(
     former: FormerRevision | None,
     precedes: int,
 ) -> MessageItem:
-    """Store a new or updated message in the history, and return its item for the window."""
+    """Store a new or updated message in the chat's history, and return it as a window entry.
+
+    `former` is its previous state, if it is being updated. If the user wrote again while this
+    answer was being generated, `precedes` is the seq of that user message. Otherwise it is 0.
+    """
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
     seq, parent, is_prompt = _place_in_history(meta, message, former)
@@ -642,8 +690,11 @@ def _record_message(
 def _place_in_history(
     meta: ContextMeta, message: PreparedMessage, former: FormerRevision | None
 ) -> tuple[int, int, bool]:
-    """Give a new message its position in the history; an updated message keeps its position. Return
-    its seq, its parent's seq, and whether it is part of the system prompt."""
+    """Assign a message its place in the chat's history. Return (its seq, its parent's seq, whether
+    it is part of the system prompt).
+
+    If `former` is given, the message is an update of an existing one, and keeps that one's place.
+    """
     history = meta.history
     if former is None:
         parent, seq = meta.head_seq, meta.last_seq + 1
@@ -671,8 +722,9 @@ def _place_in_history(
 def _undo_former_revision(
     state: ShardState, context: Context, former: FormerRevision, new: PreparedMessage
 ) -> None:
-    """Before a message is updated, remove its old revision from the context's totals and unfinished
-    messages, and release the files that `new` no longer has."""
+    """Undo the bookkeeping for a streaming message's old content, just before `new` replaces it.
+    This subtracts its size and tokens from the context's totals, and detaches the files that it no
+    longer has."""
     meta, history = context.meta, context.meta.history
     meta.opened.remove(former.opened)
     history.size_bytes -= former.size_bytes
@@ -699,10 +751,13 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 def _window_version_fields(
     version: int, message: PreparedMessage, former: FormerRevision | None
 ) -> bytes:
-    """Return the JSON fields to store with an answer so that outdated reasoning can be detected
-    later. `window_version` is the version of the window that the model read, and `overtaken` counts
-    the leading parts written before that window changed. `version` is the context's version after
-    the append."""
+    """Return the extra JSON fields to store with an answer, so that we can tell later whether its
+    reasoning is still valid. `version` is the context's version after the append.
+
+    There are up to two fields. `window_version` says which version of the window the model was
+    given. `overtaken` says how many of the answer's content parts were written before the window
+    changed, which invalidates their reasoning.
+    """
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
     if answered is None:
@@ -723,8 +778,12 @@ def _window_version_fields(
 def find_growth(
     meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
 ) -> Growth | None:
-    """Detect an append that resends an unfinished message, to update it or to add messages after
-    it. Return None for any other append. `rows` has the message ids that are already stored."""
+    """Check whether an append continues a message that is still streaming, and if so describe how.
+    Otherwise return None.
+
+    Such an append repeats the message's id, either with new content or followed by new messages.
+    `rows` holds what is stored for those ids in `messages` that the context already knows.
+    """
     known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
     # The known messages must come first in the append, and be consecutive on their branch.
     if len(known) < len(rows) or any(meta.tree.parent(b.seq) != a.seq for a, b in pairwise(known)):
@@ -739,7 +798,8 @@ def find_growth(
 
 
 class _Revision(msgspec.Struct):
-    """The fields of a stored answer that say which window the model wrote it for."""
+    """A partial schema for decoding a stored answer. It has only the fields that tell whether the
+    window has changed since the model wrote the answer."""
 
     window_version: int = 0
     overtaken: int = 0
@@ -749,8 +809,11 @@ _revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
-    """Return which version of the window the model read for an unfinished answer, and up to which
-    part the answer predates a change of that window. `own` has the answer's items in the window."""
+    """Work out how much of a streaming answer's reasoning is outdated, because the window was
+    compacted or edited after the model wrote it.
+
+    `row` identifies the answer, and `own` holds its entries in the window.
+    """
     if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
     revision = _revisions.decode(item.original)
@@ -761,10 +824,12 @@ def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thi
 
 
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:
-    """Remove the newest message, `seq`, from a window so that its update can be appended. Return
-    the new window, and whether earlier items changed too, as when a tool call loses its result.
+    """Return a copy of the window without its newest message, `seq`, so that an updated version can
+    be appended instead. Also return whether this changed earlier entries, as when a tool call loses
+    its result.
 
-    Call `window.unload_closed` first, because only `window.recent` is searched.
+    The caller must first call `window.unload_closed(seq)`, so that the message is in
+    `window.recent`, where this function looks for it.
     """
     items, unloaded = window.recent, window.unloaded.totals.count
     before = window.count_before(seq) - unloaded

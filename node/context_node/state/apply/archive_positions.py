@@ -1,8 +1,9 @@
-"""Tracks how much of each history is archived, and trims (deletes) the nodes' own copies.
+"""Tracks how much of each chat has been copied to the archive, and deletes archived messages from
+the nodes' disks. Clients do not notice either.
 
-The leader reports what the archive holds. Invariants: only messages that the archive has confirmed
-are trimmed (H6); messages in a window stay on the nodes, and are stored again if they return to a
-window; clients see no change.
+A message is deleted only after the archive has confirmed that it has it (promise H6 in
+docs/promises.md). Messages in a window always stay on the nodes. If a deleted message returns to a
+window, it is stored there again.
 """
 
 from collections.abc import Iterable
@@ -17,8 +18,8 @@ from context_windows.window.ranges import without
 
 
 def use_archive(state: ShardState, command: UseArchive) -> None:
-    """Use this archive from now on. Raises `Unprocessable` if another archive holds messages that
-    exist nowhere else."""
+    """Point the shard at the archive database named in the command. Raises `Unprocessable` if its
+    previous archive holds the only copy of some messages."""
     if command.archive_id == state.archive_id:
         return
     if state.has_trimmed:
@@ -34,7 +35,8 @@ def use_archive(state: ShardState, command: UseArchive) -> None:
 
 def note_archived(state: ShardState, command: NoteArchived) -> None:
     """Record how much of each context the archive now has, and delete the local copies of messages
-    that are no longer needed. The contexts' versions, revisions and times do not change."""
+    that are no longer needed. This does not count as a write to those contexts, so their versions
+    and timestamps stay the same."""
     gone: dict[int, list[tuple[int, int]]] = {}
     for reached in command.archived:
         context = state.contexts.get(reached.context_id)
@@ -44,6 +46,7 @@ def note_archived(state: ShardState, command: NoteArchived) -> None:
         meta = context.meta
         if meta.archive.epoch != state.archive_epoch:
             meta.archive = ArchivePosition(state.archive_epoch)
+        # An abandoned streaming message would keep all later messages from being archived.
         context.seal_overdue(state.clock_ms)  # The messages behind them wait for that.
         if meta.archive.seq < reached.seq <= meta.sealed_seq:
             meta.archive.seq = reached.seq

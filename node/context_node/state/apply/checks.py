@@ -1,12 +1,13 @@
-"""Preconditions and limits of commands. A check changes nothing; it raises an `ApiError`.
+"""The checks that a Raft command must pass before it is applied. They raise `ApiError`, and never
+change state.
 
-Eviction keeps most of a window small. System and pinned messages and calls that wait for results
-are never evicted, so they have limits of their own. Without these limits one client could make each
-later access to its context take seconds.
+Some limit the content that cannot be evicted from a window: system messages, pinned messages and
+tool calls that wait for results. Without these limits, one client could make every access to its
+context take seconds.
 
-A command may also be stale. The leader counts tokens and reads the history before it proposes a
-command, and other commands may be applied in that time. So the command carries a `Basis`, and
-`Machine.apply` refuses it if the context no longer matches. The leader then prepares it again.
+Others detect stale commands. A context can change while the leader is preparing a command for it,
+so the command lists its assumptions in a `Basis`. If they no longer hold, the command is refused,
+and the leader prepares it again.
 """
 
 from collections.abc import Sequence
@@ -43,7 +44,8 @@ def check_active(context: Context) -> None:
 
 
 def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
-    """Raises `MessageNotFound` unless `seq` is in [`lowest`, `last_seq`]."""
+    """Raise `MessageNotFound` if the context has no message with this seq. `lowest` is the smallest
+    seq to accept."""
     if not lowest <= seq <= meta.last_seq:
         raise MessageNotFound(
             f"There is no message {seq}; the newest is {meta.last_seq}.",
@@ -59,7 +61,8 @@ def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
 
 
 def check_guards(command: AppendMessages | SwitchBranch, version: int, last_seq: int) -> None:
-    """Raises `VersionConflict` if the command expects another version or newest seq."""
+    """Enforce a request's `if_version` and `if_seq` preconditions. Raise `VersionConflict` if they
+    do not match the context's current `version` and `last_seq`."""
     if command.if_version is None and command.if_seq is None:
         return
     for name, wanted, present in (
@@ -75,7 +78,7 @@ def check_guards(command: AppendMessages | SwitchBranch, version: int, last_seq:
 
 
 def check_messages_to_append(messages: Sequence[PreparedMessage]) -> None:
-    """Raises `Unprocessable` for no messages, or for two with the same id."""
+    """Raise `Unprocessable` if an append has no messages, or has two with the same id."""
     if len(messages) == 1:
         return
     if not messages:
@@ -91,7 +94,8 @@ def check_messages_to_append(messages: Sequence[PreparedMessage]) -> None:
 
 
 def check_version(context: Context, if_version: int | None) -> None:
-    """Raises `VersionConflict` unless `if_version` is None or the present version."""
+    """Raise `VersionConflict` if `if_version` is given and differs from the context's current
+    version."""
     version = context.meta.version
     if if_version is not None and if_version != version:
         raise conflict(
@@ -107,9 +111,12 @@ def conflict(context: Context, message: str) -> VersionConflict:
 
 
 def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
-    """Raise `Unprocessable` if an append would add too much that cannot be evicted: system
-    messages, pins, or tool calls without results. `is_beginning` says that the history has only
-    system messages so far."""
+    """Raise `Unprocessable` if an append would put too much into the window that cannot be evicted:
+    the system prompt, pinned messages, or tool calls without results.
+
+    Pass `is_beginning=True` if the chat has only system messages so far, since new ones then extend
+    the system prompt.
+    """
     messages = command.messages
     parts = 0
     for message in messages:
@@ -145,14 +152,15 @@ def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: 
 
 
 def model_basis(config: Config) -> Basis:
-    """Return the precondition for a command with new messages: the model and tokenizer must not
-    have changed."""
+    """Return a precondition that makes a command fail if the context changes its model or tokenizer
+    first. Commands with new messages need it, because their tokens are counted in advance."""
     return Basis(config.tokenizer, config.model)
 
 
 def window_basis(context: Context) -> Basis:
-    """Return the precondition for a command that brings old messages back into a window. It fails
-    after a change of model, a compaction, an erasure or any other rewrite."""
+    """Return a precondition for a command that puts old messages back into a window. The command
+    will be refused if the window is compacted or edited before it is applied, or if the model
+    changes. Plain appends in between are allowed."""
     meta = context.meta
     return Basis(
         meta.config.tokenizer, meta.config.model, len(meta.history.erasures), context.epoch
@@ -160,8 +168,9 @@ def window_basis(context: Context) -> Basis:
 
 
 def version_basis(context: Context) -> Basis:
-    """Return the precondition for a command that recounts a whole window. It fails after any change
-    to the window, even an append."""
+    """Return a precondition that makes a command fail if the window changes at all before it is
+    applied, even by an append. It is used when the leader has recounted the tokens of the whole
+    window."""
     return replace(window_basis(context), version=context.meta.version)
 
 

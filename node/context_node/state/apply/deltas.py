@@ -3,9 +3,9 @@
 Only leaders running release 0.2 write these commands, so this module can go when support for 0.2
 ends.
 
-Invariant: a delta has the same effect as appending the whole message, with one exception. A message
-stores how many tokens it would have if truncated, and a delta may only give upper bounds for these
-numbers, until `count_cuts` corrects them.
+A delta has the same effect as sending the whole message, with one exception. For compaction, each
+message stores how many tokens it would have if truncated. A delta may give only upper bounds for
+those numbers, which `count_cuts` corrects later.
 """
 
 from msgspec.structs import replace
@@ -28,8 +28,12 @@ from context_windows.window.items import message_items
 def check_base(
     context: Context, row: IdRow | None, base_version: int, delta_digest: bytes, now_ms: int
 ) -> Appended | None:
-    """Check that a text delta continues the stored revision of a streaming message, or raise an
-    `ApiError`. Return the original result for a retry, and None for a new delta."""
+    """Validate a request that adds text to a streaming message. Return None if it may proceed, or
+    its original result if it is a retry. `delta_digest` is the request's hash.
+
+    Raises `ApiError` if the message does not exist, is already final, or was not last saved at
+    `base_version`.
+    """
     if row is None:
         raise MessageNotFound("No message of this context has this id; append it first.")
     if (first := find_revision(row, delta_digest)) is not None:
@@ -51,7 +55,8 @@ def check_base(
 
 
 def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> CommandOutcome:
-    """Apply a text delta to a streaming message. An `ApiError` leaves the state unchanged."""
+    """Apply a command that adds text to a streaming message. If it is refused, this raises
+    `ApiError` and changes nothing."""
     context = state.existing(command)
     if context.meta.incarnation != command.incarnation:
         raise conflict(context, "The context was purged, and another one has its id now.")
@@ -83,8 +88,11 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
 
 
 def count_cuts(state: ShardState, command: CountCuts) -> None:
-    """Store exactly how many tokens a streaming message would have at each length to which
-    compaction may truncate it. Saving the message by text deltas had left only upper bounds."""
+    """Replace a streaming message's estimated token counts with the exact ones in the command.
+
+    The counts say how large the message would be if compaction truncated it. Saves that sent only
+    the new text had stored just upper bounds for them.
+    """
     context = state.existing(command)
     meta, window = context.meta, context.window
     opened = meta.open_message(meta.open_seq)
@@ -97,7 +105,7 @@ def count_cuts(state: ShardState, command: CountCuts) -> None:
     opened.has_cut_bounds = False
     state.touch(context)
     window.unload_closed(opened.seq)
-    # A recount has given an item costs of its own.
+    # Skip items that were recounted for another model, since they no longer use these counts.
     messages = message_items(window.recent)
     own = [item for item in messages if item.seq == opened.seq and item.counts is None]
     costs, counted = ([part.tokens for part in parts] for parts in (info.parts, command.parts))

@@ -69,18 +69,19 @@ class Derived(Protocol):
 
     @property
     def made_from(self) -> Sequence[Range]:
-        """The ranges of messages from which this text may have been made."""
+        """The seq ranges of the messages from which this summary, quote or preview may have been
+        made."""
         ...
 
 
 class ErasureScope(NamedTuple):
-    """The messages affected by an erasure: message `seq`, and later messages with a provider's
-    summary of it."""
+    """The messages that must change when message `seq` is erased. Besides that message, these are
+    any later answers in which the model provider embedded a summary of the chat."""
 
     seq: int
     provider_summaries: tuple[int, ...]
-    """The ascending seqs of the messages in which a model provider has summarized the chat,
-    including the message being erased. These summaries must be erased too."""
+    """Some model providers embed a summary of the chat in an answer. These are the sorted seqs of
+    the answers whose summary covers the message being erased, and so must be erased too."""
 
     @classmethod
     def of(cls, context: Context, seq: int) -> "ErasureScope":
@@ -107,31 +108,36 @@ class ErasureScope(NamedTuple):
         )
 
     def reaches(self, derived: Derived) -> bool:
-        """Return whether a summary or other derived text was made from an affected message, and so
-        must be erased too."""
+        """Return whether a summary, quote or similar text was made from a message that is being
+        erased, and so must be erased too."""
         return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
 
     def redacted(self, message: StoredMessage) -> StoredMessage:
-        """Return a message as it is after this erasure."""
+        """Return a message without the content that this erasure removes. A message that is not
+        affected is returned as it is."""
         if message.seq not in self.seqs:
             return message
         return redacted(message, [Erasure(message.seq, 0, message.seq == self.seq)])
 
 
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
-    """Return a stored window without the summaries, quotes and notes that were made from an erased
-    message. The emptied message itself keeps its place, and is skipped when the window is read."""
+    """Return a window's stored layout (`extents`) without any summary, quote or note of the message
+    being erased.
+
+    The erased message itself stays listed. It is empty, so it is skipped when the window is read.
+    """
     return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
 
 def _without_derived(
     extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
 ) -> list[Extent]:
-    """Return a stored window without the summaries, quotes and notes that were made from an erased
-    message.
+    """Return a window's stored layout without the summaries, quotes and notes that were made from
+    an erased message.
 
-    Messages before a model provider's own summary count as zero tokens. Set `is_discounted` if the
-    erasure removes such a summary, so that they count in full again.
+    Some model providers summarize the chat themselves, and the messages before such a summary then
+    count as zero tokens. Pass `is_discounted=True` if the erasure removes such a summary, so that
+    those messages count in full again.
     """
     kept: list[Extent] = []
     for extent in extents:
@@ -156,8 +162,9 @@ def _without_derived(
 
 
 def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
-    """Erasing a message also removes the summaries that include it. Return the ascending seq ranges
-    of the messages that the window then no longer represents at all."""
+    """Erasing a message also removes the summaries that include it. Return the sorted seq ranges
+    that those summaries covered, except for what the window still has in another form. `extents` is
+    the window's layout before the erasure."""
     new = redacted_extents(extents, scope)
     kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
     lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
@@ -166,7 +173,9 @@ def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
 
 
 def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
-    """Return the ascending ranges of messages that may refill the window after an erasure."""
+    """Return the sorted seq ranges of the old messages that may return to the window after an
+    erasure. These are mainly the messages whose summary is removed because it included the erased
+    one."""
     extents, branch = context.window_extents(), context.meta.visible()
     ranges = uncovered(extents, scope)
     if _holds_any(extents, [scope.seq]) and not any(
@@ -187,9 +196,12 @@ def redacted_window(
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """Return a window's items without an erased message and its summaries. The freed room is
-    refilled with older messages from the database (`rows`) or from `archived`, whose tokens are not
-    recounted."""
+    """Return the contents of a context's window after a message and all summaries of it have been
+    erased.
+
+    The freed space is filled with older messages, from the database (`rows`) or from `archived`. If
+    the context has changed models since they were stored, the caller must recount their tokens.
+    """
     history = _History(context, scope, rows, archived)
     old = context.window.items
     items = without_messages(old, lambda seq: seq == scope.seq)
@@ -218,8 +230,9 @@ def redacted_window(
 
 
 def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
-    """Return the items that need recounting after an erasure, because their token counts may be for
-    an earlier model."""
+    """An erasure can bring old messages and summaries back into a window. Given the new window's
+    `items`, return those whose tokens must be recounted because the context may have used a
+    different model when they were stored."""
     recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
         return []
@@ -240,8 +253,11 @@ def _count_key(item: Item) -> tuple[object, ...]:
 def past_records(
     context: Context, rows: StoredRows, first: int = 0, last: int | None = None
 ) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """Yield the stored snapshots of a context's window with versions in [first, last], newest first
-    and at most `REWRITES_MAX`. Each is (version, seq at which the chat then ended, snapshot)."""
+    """Yield the saved snapshots of a context's window from version `first` through `last`, newest
+    first. At most `REWRITES_MAX` are read.
+
+    Each result is (version, seq of the last message on the branch that was then active, snapshot).
+    """
     head, last = 0, context.meta.version if last is None else last
     for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
         record = read_rewrite(encoded)
@@ -251,15 +267,19 @@ def past_records(
 
 
 def own_summaries(record: RewriteRecord) -> list[Summary]:
-    """Return the summaries whose text is stored in this snapshot of a window. Its other summaries
-    only refer to earlier snapshots."""
+    """Return the summaries that first appeared in this snapshot of a window. Only these have their
+    text stored in it."""
     return [each for each in record.extents if type(each) is Summary and each.body is not None]
 
 
 @dataclass(frozen=True, slots=True)
 class _History:
-    """Reads a context's messages as they will be once an erasure is applied, to refill the window.
-    Archived messages are available only if the command brought them along."""
+    """Reads old messages to fill the space that an erasure frees in a window, with the erased
+    content already removed.
+
+    It cannot query the archive, so any messages that are needed from there must be passed in as
+    `archived`.
+    """
 
     context: Context
     scope: ErasureScope
@@ -267,7 +287,8 @@ class _History:
     archived: Sequence[StoredMessage]
 
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
-        """Read the available messages in these ranges, in ascending order."""
+        """Return the messages in these seq ranges, oldest first. Messages that exist only in the
+        archive are skipped, unless the leader fetched them in advance."""
         stored = self.rows.messages(self.context.ordinal, ranges)
         found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
         for each in self.archived:
@@ -276,8 +297,8 @@ class _History:
         return [found[seq] for seq in sorted(found)]
 
     def newest_first(self, ranges: list[Range]) -> Iterator[Item]:
-        """Yield the messages in these ranges, newest first, and stop where they are only in the
-        archive."""
+        """Yield the messages in these seq ranges as window entries, newest first. Stop on reaching
+        messages that are unavailable because they were moved to the archive."""
         for first, last in reversed(ranges):
             for high in range(last, first - 1, -ROWS_PER_READ):
                 low = max(first, high - ROWS_PER_READ + 1)
@@ -321,8 +342,12 @@ def _has_system_summary(items: Sequence[Item]) -> bool:
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
-    """Take items until `room` tokens or a size limit is reached. With `needs_one`, take at least
-    one usable message, even if it does not fit."""
+    """Return as many messages from the start of `items` as fit into `room` tokens and the limits on
+    a window's size.
+
+    If `needs_one` is true, go past those limits until the result has a message that can be sent to
+    a model by itself.
+    """
     taken: list[Item] = []
     size = 0
     for item in items:
@@ -343,7 +368,8 @@ def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
 
 
 def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutcome:
-    """Apply an erasure. Raises an `ApiError`; the state is then unchanged."""
+    """Apply a command that erases one message, along with the summaries and quotes made from it. If
+    it is refused, this raises `ApiError` and changes nothing."""
     context = state.existing(command, command.incarnation)
     meta, rows = context.meta, found.rows
     check_seq(meta, command.seq)
@@ -377,7 +403,8 @@ def _note_erasure(meta: ContextMeta, scope: ErasureScope) -> None:
     if scope.reaches(meta.history.preview):
         meta.history.preview = Preview()
     revision = meta.revision + 1
-    # An open message is in no archive yet, and its next revision is the client's to choose.
+    # A message that is still streaming needs no entry: the archive's message table does not have it
+    # yet, and the client decides what its next save contains.
     sealed = [seq for seq in scope.seqs[1:] if not meta.open_message(seq)]
     meta.history.erasures += (
         Erasure(scope.seq, revision),
@@ -408,9 +435,12 @@ def _erase_past(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Remove the summaries and quotes of an erased message from the snapshots of earlier windows.
-    Also erase the stored hashes of requests that had the text, because a hash could confirm a guess
-    of it."""
+    """Remove the summaries and quotes of an erased message from the saved snapshots of earlier
+    windows.
+
+    Also wipe the hashes, kept to detect retries, of the requests that contained its text. Someone
+    could otherwise use them to confirm a guess at that text.
+    """
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
     for version, head, old in records:
@@ -431,8 +461,13 @@ def _erase_past(
 def _had_text(
     result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
 ) -> bool:
-    """Return whether the request that gave this result may have contained erased text, so that its
-    hash must be erased too."""
+    """Judge from a past request's stored `result` whether the request may have contained text that
+    is being erased. If so, the request's stored hash must be wiped too.
+
+    Args:
+        versions: The context versions at which summaries of the erased message were added.
+        was_patched: Whether the erased message's metadata was ever edited.
+    """
     match result:
         case Appended(first_seq, last_seq):
             return any(first_seq <= seq <= last_seq for seq in scope.seqs)
@@ -450,8 +485,8 @@ def _rewrite_window(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Remove an erased message from the current window. The version advances even if the window is
-    unchanged, to cancel work that has read the message, such as a summary in progress."""
+    """Remove an erased message and its summaries from the current window, and fill the freed space
+    with older messages."""
     meta, window = context.meta, context.window
     plan, archived = (
         state.plan(context, command.rules),
@@ -463,6 +498,8 @@ def _rewrite_window(
         items = redacted_window(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
         window.is_discount_due = True  # an earlier summary of a provider may count again
+    # Advance the version even if the window is unchanged. That cancels any work that has read the
+    # message, such as a summary in progress.
     meta.version += 1
     meta.history.erased_version = meta.version
     context.mark_replaced(meta.version, 0, meta.last_seq)
@@ -473,10 +510,13 @@ def _rewrite_window(
 
 
 def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """Give the items that refill a window after an erasure their token counts for the current
-    model, from `recounts`. A missing count is replaced by an upper bound, so that the erasure need
-    not be retried."""
+    """Return a window's entries with token counts that are valid for the context's current model.
+
+    An erasure can bring back old messages that were counted for a previous model. `recounts` holds
+    the leader's new counts for them.
+    """
     known = by_item(recounts)
+    # If the leader sent no count, use an upper bound, so that the erasure need not be retried.
     new = {
         item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])
         for item in uncounted(context, items)

@@ -1,6 +1,6 @@
-"""Applies uploads, and keeps track of which messages of a context have which files.
+"""Applies the commands that upload files, and tracks which files are attached to which messages.
 
-Invariant: a context holds a file only if all of its content has gone through the log.
+A file can be attached only after all of its content has been replicated through the Raft log.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,8 +24,8 @@ INTERRUPTED = "The upload of a file was interrupted, and nothing was written; re
 
 
 def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcome:
-    """Apply a command that uploads or moves a file. Raises `Unavailable` for a chunk whose upload
-    has ended."""
+    """Apply a command that stores a chunk of a file, ends an upload, or records a file's move to
+    object storage. Raises `Unavailable` if a chunk belongs to an interrupted upload."""
     match command:
         case StoreChunk():
             _store_chunk(state, command)
@@ -38,7 +38,8 @@ def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcom
 
 
 def end_upload(state: ShardState, name: bytes) -> Event | None:
-    """End an upload, and delete any of its rows and files that no context uses."""
+    """End the upload with this name, and delete whatever it has stored that no context uses. Return
+    a `discarded` event if there was any such data."""
     upload = state.uploads.pop(name, None)
     if upload is None:
         return None
@@ -51,7 +52,9 @@ def end_upload(state: ShardState, name: bytes) -> Event | None:
 
 
 def check_files(state: ShardState, context_id: str, files: Iterable[FileRef]) -> None:
-    """Raises `Unavailable` unless each file is held by the context, or was uploaded for it."""
+    """Check that the files attached to a new message are available. Raise `Unavailable` for a file
+    that the context does not already have, unless it has been completely uploaded for this
+    context."""
     context = state.contexts.get(context_id)
     for file in files:
         if context is not None and file.digest in context.files:
@@ -73,8 +76,8 @@ def add_files(state: ShardState, context: Context, seq: int, files: Iterable[Fil
 
 
 def drop_files(state: ShardState, context: Context, seq: int, kept: Sequence[FileRef] = ()) -> None:
-    """Detach all files except `kept` from message `seq`. A file is released once no message refers
-    to it."""
+    """Detach all files except `kept` from message `seq`. A file that is no longer attached to any
+    message becomes eligible for deletion."""
     digests = {file.digest for file in kept}
     for digest, held in list(context.files.items()):
         if seq in held.seqs and digest not in digests:
@@ -87,6 +90,7 @@ def _store_chunk(state: ShardState, command: StoreChunk) -> None:
     if command.number > arrived:
         raise Unavailable(INTERRUPTED, retry_after_s=1)
     state.uploads[command.upload] = upload
+    # This chunk has arrived before.
     if command.number < arrived:
         return
     upload.chunks[command.digest] = arrived + 1
@@ -99,7 +103,8 @@ def _store_chunk(state: ShardState, command: StoreChunk) -> None:
 def _hold(
     state: ShardState, context: Context, digest: bytes, held: HeldFile, seqs: tuple[int, ...]
 ) -> None:
-    """Set which of a context's messages contain a file. If `seqs` is empty, release the file."""
+    """Record that the file with this hash is attached to exactly the messages in `seqs`. If there
+    are none, remove the file from the context."""
     changes, key = state.changes.files, (context.ordinal, digest)
     context.meta.rows.file_changes += bool(seqs) != (digest in context.files)
     if seqs:

@@ -1,7 +1,8 @@
-"""Finds the place of an answer that arrives after the user's next question.
+"""Decides where in the window an answer belongs if it arrives after the user's next question.
 
-A user sends A and then B, and the answer to A comes last. Its `window_version` says that the model
-has not read B, so the window is A, the answer, B. The history keeps the order of arrival.
+Suppose that a user sends A and then B, and only then does the answer to A arrive. The answer says
+which version of the window the model was given, so we know that the model has not seen B. The
+window therefore becomes: A, the answer, B. The chat's history keeps the order of arrival.
 """
 
 import msgspec
@@ -12,8 +13,8 @@ from context_windows.window.synthetic_items import MarkerItem
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:
-    """Return the seq of the first user message on the active branch that arrived after
-    `window_version`, or 0."""
+    """Return the seq of the first user message that a model has not seen, given that it read the
+    window at `window_version`. Return 0 if there is none on the chat's active branch."""
     for seq, version in meta.history.questions:
         if version > window_version and seq in meta.branch:
             return seq
@@ -21,9 +22,13 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:
-    """Find the place for an answer when the user wrote again while the model was working. Return
-    the seq of the user message before which the answer belongs, or 0 for the window's end. The
-    model read the window at `window_version`, and the append begins at `first_seq`."""
+    """Decide where to insert an answer, in case the user wrote again while the model was working.
+    Return the seq of the user message that the answer should precede, or 0 to put it at the
+    window's end.
+
+    `window_version` is the version of the window that the model was given. `first_seq` is the seq
+    of the first message being appended.
+    """
     meta, window = context.meta, context.window
     seq = unread_question(meta, window_version)
     if not 0 < seq < first_seq or (position := window.question_position(seq)) is None:

@@ -1,13 +1,13 @@
 """Copies whole contexts into a shard: from a backup, from the archive, or from another context (a
 fork).
 
-The rows arrive in numbered parts, one per log entry, and go to the database unchanged. A replica
-must write them before it applies a command that reads them (W5). While a backup is restored, the
-shard is closed to clients, and one part may complete many contexts. Any other copy ends with
-`FinishLoad`, which also prepares the window.
+The database rows arrive in numbered parts, one per Raft log entry. Each part is applied once and in
+order, and a refused command changes nothing. A replica must flush the rows before it applies a
+command that reads them, or replicas could diverge (promise W5 in docs/promises.md).
 
-Invariants: parts are applied once and in order; a refused command changes nothing; no client sees a
-context before it is complete and its erased messages have been erased again.
+Clients never see an incomplete copy, or erased messages that the copy brought back. While a backup
+is restored, the whole shard is closed to them. Any other copy stays invisible until the
+`FinishLoad` command completes it.
 """
 
 import dataclasses
@@ -64,9 +64,11 @@ NOT_EMPTY = (
 
 
 def load_rows(state: ShardState, command: LoadRows) -> None:
-    """Store the next batch of rows of a context that is being restored or forked. Raises an
-    `ApiError` if the context id is taken, an earlier batch or the context's policy is missing, or
-    the copy was interrupted."""
+    """Store the next batch of database rows for a context that is being restored or forked.
+
+    Raises `ApiError` if the copy cannot continue, for example because the context's id is taken or
+    an earlier batch is missing.
+    """
     part = command.part
     if (load := waiting_load(state, part, command.start)) is None:
         return
@@ -91,9 +93,13 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
-    """Return the progress of the restore or fork to which a numbered batch of rows (`part`)
-    belongs, or None if that batch was already applied. Raises `Stale` if the copy has ended, or
-    `Unprocessable` if an earlier batch is missing."""
+    """Return the progress tracker of the restore or fork to which a batch of rows (`part`) belongs.
+    For the first batch, a new tracker is made from `start`. Return None if the batch is a
+    duplicate.
+
+    Raises `Stale` if the copy is no longer running, and `Unprocessable` if an earlier batch is
+    missing.
+    """
     load = state.uploads.get(part.name.encode())
     if load is None:
         if start is None or part.number != 1:
@@ -105,8 +111,13 @@ def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upl
 
 
 def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found) -> CommandOutcome:
-    """Create a forked or restored context from its copied rows. Raises `ContextExists`, `Stale` if
-    the copy was interrupted, or `Unavailable` if the shard lacks its policy."""
+    """Create a forked or restored context once all of its rows have been copied.
+
+    Raises:
+        ContextExists: The id is already taken.
+        Stale: The copy was interrupted.
+        Unavailable: The context's policy has not reached this shard yet.
+    """
     if (present := state.contexts.get(command.context_id)) is not None:
         if (known := state.known_key(present, command.key, command.rules, found)) is None:
             raise exists(present.id)
@@ -147,19 +158,20 @@ def exists(context_id: str) -> ContextExists:
 
 
 def _check_policy(state: ShardState, config: Config) -> None:
-    """Raise `Unavailable` if `config` names a policy that has not reached this shard yet, or whose
-    instructions have no token count for the config's tokenizer."""
+    """Raise `Unavailable` if the named policy of a forked or restored context is not ready for use
+    in this shard yet."""
     if (ref := config.policy.ref) is not None and ref not in state.policies:
         raise Unavailable(
             f"The policy {ref!r} has not reached this shard yet; try again shortly.",
             retry_after_s=1,
         )
+    # This raises if the policy's instructions have no token count for the context's tokenizer.
     state.preamble(config, NO_PREAMBLE)
 
 
 def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config) -> None:
-    """Transfer the copied rows and files to their new context, and reset `load` for the next
-    context."""
+    """Make a fully copied context the owner of its rows and files, so that they are not cleaned up
+    when the restore or fork ends. The progress tracker, `load`, is reset for the next context."""
     files = state.changes.files
     for digest, file in end.files:
         files.held[load.ordinal, digest] = file
@@ -171,7 +183,8 @@ def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config)
 
 
 def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> None:
-    """Set a new fork's times and preview, and fit its inherited window to the current settings."""
+    """Finish creating a context that was forked (copied) from another. Give it fresh timestamps and
+    a preview text for lists of chats, and compact its window to fit its settings."""
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
     meta.history.began_at_ms, meta.history.tokens = 0, context.window.tokens
@@ -188,9 +201,11 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
 def _finish_restored(
     state: ShardState, context: Context, command: FinishLoad, rows: StoredRows
 ) -> Event | None:
-    """Finish restoring a context from the archive: store a snapshot of its window, and erase again
-    the messages that were erased after they had been archived. Return the last erasure's event for
-    subscribers, if any."""
+    """Finish restoring a context from the archive, and save a first snapshot of its window.
+
+    The archived copy may contain messages that were erased later, so those are erased again.
+    Returns the event that tells subscribers about the last such erasure, or None.
+    """
     meta, event = context.meta, None
     for opened in meta.opened:
         opened.is_recorded = True
@@ -209,11 +224,11 @@ def _finish_restored(
 
 
 def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows) -> None:
-    """Rebuild a restored context's window from its newest messages. Enough are read to fill the
-    budget and to find the call of the newest tool result."""
+    """Build a new window for a restored context from its most recent messages."""
     meta, plan = context.meta, state.plan(context, rules)
     messages: list[StoredMessage] = []
     tokens = size = 0
+    # Read enough to fill the budget, and to find the call that belongs to the newest tool result.
     while (tokens <= plan.budget or len(messages) < UNIT_REACH) and size < RETURNING_BYTES_MAX:
         end = messages[-1].seq if messages else meta.head_seq + 1
         ranges = meta.visible().before(end, ROWS_PER_READ)
@@ -258,8 +273,8 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
 
 
 def end_restore(state: ShardState, command: EndRestore) -> CommandOutcome:
-    """Finish restoring a backup, and open the shard to clients. Raises an `ApiError` if the restore
-    has not begun or a part is missing."""
+    """Finish restoring a backup, and reopen the shard to clients. Raises `ApiError` if the restore
+    has not begun, or if some of the backup's data has not arrived."""
     last = LoadPart(command.backup, command.parts + 1, [])
     if not is_restoring(state.restore, command.backup) or not waiting_load(state, last, None):
         return Done(), None
@@ -279,8 +294,12 @@ def is_restoring(progress: RestoreProgress, backup: str) -> bool:
 
 
 def check_can_restore(found: ClusterRestore, backup: str) -> None:
-    """Check that a backup may be restored into the cluster. Raises `Unprocessable` if a shard is
-    restoring another backup, or has contexts and has not begun to restore this one."""
+    """Raise `Unprocessable` unless `backup` may be restored into the cluster. `found` has the state
+    of each shard.
+
+    A shard that has already begun to restore this backup may resume. Every other shard must be
+    empty, and must not be restoring another backup.
+    """
     others = [shard for shard in found.shards if shard.backup != backup]
     for shard in others:
         if shard.is_running:
@@ -290,7 +309,8 @@ def check_can_restore(found: ClusterRestore, backup: str) -> None:
 
 
 def _other_restore(backup: str) -> Unprocessable:
-    """The error of a shard that is in the middle of another restore."""
+    """Build the error that refuses a new restore because an earlier restore, of `backup`, is
+    unfinished."""
     name = backup.partition("/")[0]  # as `--name` takes it
     text = f"The restore of {name} into this cluster is not complete. Repeat that one, or run"
     if backup == CANCELLED:
@@ -322,7 +342,7 @@ def _merged(present: PolicyRecord, restored: PolicyRecord) -> PolicyRecord:
 
 
 def has_same_settings(one: PolicyRecord, other: PolicyRecord) -> bool:
-    """Whether two policies differ at most in generation and times."""
+    """Return whether two policies are equal, ignoring their version numbers and timestamps."""
     return other == replace(
         one,
         generation=other.generation,

@@ -1,5 +1,6 @@
-"""Detects the commands that would block the event loop, because they work on a long window or carry
-large instructions and tools (S1)."""
+"""Detects the Raft commands that would take too long to apply on the event loop. These either
+process a long window, or carry large system instructions or tool definitions. See promise S1 in
+docs/promises.md."""
 
 from collections.abc import Sequence
 
@@ -47,7 +48,8 @@ WindowCommand = (
     | SwitchBranch
     | WithdrawQuotes
 )
-"""Commands that may work on a whole window."""
+"""The command types that may have to process a context's entire window, and so can be slow to
+apply."""
 
 LONG_PARTS = 4
 """If copying a context for a fork or a restore took more than this many log entries, its window is
@@ -57,7 +59,8 @@ LARGE_PREAMBLE_BYTES = 128 << 10
 
 
 def has_large_preamble(command: Command) -> bool:
-    """Whether the command sets instructions and tools above `LARGE_PREAMBLE_BYTES`."""
+    """Return whether a command carries system instructions and tool definitions that are large
+    enough to hold up the event loop."""
     if type(command) is CopyPolicy or type(command) is PutPolicyCommand:
         return command.record.size_bytes > LARGE_PREAMBLE_BYTES
     if type(command) is not PutConfig or (change := command.preamble) is None:
@@ -72,7 +75,8 @@ def has_long_history(meta: ContextMeta) -> bool:
 
 
 def has_long_window(state: ShardState, context: Context | None, command: WindowCommand) -> bool:
-    """Whether the command may work on more than `LONG_ITEMS` items or `LONG_BYTES`."""
+    """Return whether applying a command may involve processing a window so large that it would
+    block the event loop."""
     if context is None:
         load = state.uploads.get(command.name.encode()) if type(command) is FinishLoad else None
         return load is not None and (load.last_seq > LONG_ITEMS or load.parts > LONG_PARTS)
@@ -108,8 +112,9 @@ def _is_long(window: Window, more: Sequence[StoredMessage] = ()) -> bool:
 
 
 def _stands_inside(meta: ContextMeta, message: PreparedMessage) -> bool:
-    """Return whether a message belongs before the end of the window, as an update of an earlier
-    message or an out-of-order answer does."""
+    """Return whether a message will go into the middle of the window instead of at its end. This
+    happens when it updates an earlier message, or answers a question that is no longer the
+    latest."""
     for opened in meta.opened:
         if opened.id == message.id:
             return opened.seq != meta.open_seq and meta.is_visible(opened.seq)

@@ -1,11 +1,12 @@
-"""The state machine of a shard: applies commands in the order of the log.
+"""The Raft state machine of a shard, which applies commands in log order.
 
-Before a command is applied, the caller loads the contexts that it names (`contexts`) and looks up
-its key and message ids (`Found`). Afterwards the caller stores `changes`.
+Before each command, the caller loads the contexts that it affects, and looks up its idempotency key
+and message ids in the database. Afterwards, the caller saves the writes that are queued in
+`Machine.changes`.
 
-Invariants: applying never fails (an error is a result) and is deterministic (the same log gives the
-same records, byte for byte); a command adds at most 1 to a context's version, and an append 1 more
-if it switches the branch.
+Applying is deterministic: the same log gives the same stored bytes on every replica. An invalid
+command returns an error as its result instead of raising. A command increments a context's version
+at most once, or twice if it is an append that also switches the chat's branch.
 """
 
 from collections.abc import Sequence
@@ -135,7 +136,12 @@ class Machine(ShardState):
     """Applies commands to a shard's state."""
 
     def apply(self, index: int, command: Command, found: Found = NOTHING_FOUND) -> CommandOutcome:
-        """Apply the command of log entry `index`. Client input never makes it raise."""
+        """Apply the command at Raft log `index`. Return its result for the client, and an event for
+        subscribers or None.
+
+        `found` holds the database rows that were looked up for the command. If the request is
+        invalid, the error is returned as the result, not raised.
+        """
         # Leaders' clocks differ, and the shard's time must not go back when the leader changes.
         if command.at_ms > self.clock_ms:
             self.clock_ms = command.at_ms
@@ -362,8 +368,8 @@ class Machine(ShardState):
         return compaction_event(context)
 
     def _recount(self, context: Context, recounts: Sequence[Recount], rules: Rules) -> bool:
-        """Replace the token counts of the window's items. Returns whether the cost of any item
-        changed."""
+        """Give the window's messages and summaries new token counts, as after a change of model.
+        Return whether any count has changed."""
         if not recounts:
             return False
         items = context.window.items
@@ -440,8 +446,8 @@ class Machine(ShardState):
 
 
 def _needs_open_shard(command: Command) -> bool:
-    """Return whether a command is refused while a backup is being restored. The restore's own
-    commands, including its erasures, are allowed."""
+    """Return whether a command must be refused while the shard is restoring a backup. Clients'
+    writes are refused, but commands that the restore itself sends are not."""
     if isinstance(command, Purge | EraseMessage):
         return command.actor.cause != "restore"
     if isinstance(command, WithholdMessages):

@@ -1,7 +1,7 @@
-"""Applies changes to the metadata of stored messages, such as a user's feedback.
+"""Applies edits to the metadata of stored messages, such as a user's feedback on an answer.
 
-Invariant: such a change increments the context's `revision`, but leaves its window, its `version`
-and its timestamps as they are.
+Such an edit increments the context's general change counter (`revision`). It does not affect the
+window, the window's version, or the context's timestamps.
 """
 
 from collections.abc import Iterable
@@ -29,7 +29,8 @@ from context_windows.messages.parts import encode_json
 
 
 def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found) -> CommandOutcome:
-    """Apply a merge patch to a message's metadata. An `ApiError` leaves the state unchanged."""
+    """Apply a JSON merge patch to a message's metadata. If it is refused, this raises `ApiError`
+    and changes nothing."""
     context = state.existing(command, command.incarnation)
     meta, seq = context.meta, command.seq
     if (known := state.known_key(context, command.key, command.rules, found)) is not None:
@@ -59,8 +60,8 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
 
 
 def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
-    """Copy changes of message metadata into a new context, skipping the messages that it does not
-    have."""
+    """Carry the edits that clients made to message metadata over into a forked or restored context.
+    Edits to messages that were not copied are skipped."""
     meta = context.meta
     meta.rows.patched_bytes = meta.rows.patched_revision = 0
     for seq, _, members in rows:
@@ -70,8 +71,8 @@ def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) ->
 
 
 def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
-    """Clear the patched metadata of an erased message. The empty row stays, so that the archive
-    learns of the change."""
+    """Wipe the metadata edits of a message that is being erased. Their row is emptied rather than
+    deleted, so that the change is copied to the archive."""
     context.meta.rows.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
     _store(state, context, row.seq, NO_MEMBERS)
 

@@ -1,7 +1,8 @@
-"""Pins messages, and brings evicted messages back for a pin or for a late tool result.
+"""Pins messages so that they stay in the window, and puts evicted messages back into it.
 
-A message returns with its unit: the tool calls and results that must stay with it. The leader finds
-the unit with `find_unit` and sends it with the command. Only `pin` changes the context.
+An evicted message returns when it is pinned, or when the result of its tool call finally arrives.
+It always returns together with its related tool calls and results, a group that the code calls a
+*unit*. The leader looks the unit up with `find_unit`, and sends it with the command.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -24,7 +25,8 @@ from context_windows.window.returns import unit_items, with_unit_items
 
 
 def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
-    """Pin or unpin a message. Raises an `ApiError`; the state is then unchanged."""
+    """Pin a message so that it stays in the window, or unpin it. If the command is refused, this
+    raises `ApiError` and changes nothing."""
     context = state.existing(command)
     check_active(context)
     meta = context.meta
@@ -70,9 +72,8 @@ def check_may_pin(meta: ContextMeta, seq: int) -> None:
 def _with_pinned_unit(
     items: Sequence[Item], seq: int, restored: Sequence[StoredMessage]
 ) -> list[Item]:
-    """Return the window's items with the evicted message `seq` brought back and pinned. `restored`
-    has the message with its tool calls and results, and replaces any of them still in the
-    window."""
+    """Return a window's entries with the evicted message `seq` put back and pinned. `restored`
+    holds that message and its related tool calls and results, which return with it."""
     if not any(each.seq == seq for each in restored):
         raise Stale(f"Message {seq} has just left the window.")
     if not any(map(_has_parts, restored)):
@@ -81,6 +82,7 @@ def _with_pinned_unit(
             " whose calls are not in the history.",
             seq=seq,
         )
+    # Members of the unit that are still in the window are replaced, not duplicated.
     new = with_unit(items, restored, seq)
     if new is None:
         raise Unprocessable(
@@ -95,8 +97,12 @@ def _has_parts(message: StoredMessage) -> bool:
 
 
 def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
-    """Return message `seq` with the tool calls and results that must stay with it. A message that
-    cannot appear in a window is returned alone, with all parts skipped."""
+    """Pick message `seq` out of `rows`, together with the tool calls and results that must
+    accompany it in a window.
+
+    If the message cannot be sent to a model at all, it is returned alone, with all of its content
+    marked as skipped.
+    """
     by_seq = {row.seq: row for row in rows}
     members = unit_items(map(restored_item, rows), seq, call_id)
     if not members and seq in by_seq:
@@ -106,8 +112,8 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
 
 
 def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> dict[str, int]:
-    """Map each tool call id to the newest message that contains the call. `rows` must be in
-    ascending order."""
+    """Map each of these tool call ids to the seq of the newest message in `rows` that makes the
+    call. `rows` must be sorted by seq."""
     return {
         part.call_id: row.seq
         for row in rows
@@ -119,8 +125,12 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
 def with_unit(
     items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """Put an evicted message, with its tool calls and results, back into a window's items. Return
-    None if other messages in the window now use the same tool call ids."""
+    """Return a window's entries with evicted messages put back. `restored` holds a message and its
+    related tool calls and results. If `pinned_seq` is given, that message is also pinned.
+
+    Return None if they cannot be put back, because other messages in the window now use the same
+    tool call ids.
+    """
     rows = filter(_has_parts, restored)
     unit = [edited(restored_item(row), skipped=row.skipped) for row in rows]
     return with_unit_items(items, unit, pinned_seq)

@@ -1,9 +1,9 @@
-"""Implements recall: quotes relevant older messages in the window, directly before a new user
-message.
+"""Implements *recall*: when a user asks a question, relevant older messages are quoted in the
+window just before it.
 
-The leader searches, and sends the matches with the append. Which of them to quote is decided here,
-because that depends on what the same append evicts. Invariant: adding quotes never triggers a
-compaction that removes those quotes.
+The leader searches for such messages, and sends the matches with the append command. The choice
+among them is made here, because it depends on which messages that append evicts. Adding quotes
+never triggers a compaction that would remove them again.
 """
 
 from collections.abc import Sequence, Set
@@ -31,21 +31,25 @@ from context_windows.window.window import Window
 
 # The margin also lets a read with a slightly smaller budget keep the quotes.
 BLOCK_SHARE_MAX = 0.75
-"""The largest share of a window's available tokens that may be spent on quoting older messages for
-a new question. The rest is kept for the latest turns."""
+"""The largest fraction of a window's available tokens that may be spent on quoting old messages
+relevant to a new question. The rest is kept for the most recent messages."""
 
 PROFILE_DIVISOR = 3
-"""A user's profile may take at most the window's available tokens divided by this number."""
+"""Limits the space that the facts remembered about a user may take in a window. A value of 3 allows
+them a third of the available tokens."""
 
 SURE_DIVISOR = 4
-"""Quotes of older messages may take 1/`SURE_DIVISOR` of a window's room for messages, even if that
-evicts recent turns. They get more only if there is room to spare."""
+"""Sets how much of a window is guaranteed for quoting older messages that are relevant to a new
+question. A value of 4 allows a quarter of the available tokens, even if recent messages must be
+evicted for it. Quotes get more only if there is space to spare."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
-    """Return the index of the user's question among appended messages, for which relevant older
-    messages can be searched, or None. A question is a finished user message with text and no tool
-    parts, followed only by system messages."""
+    """If these appended messages end with a question from the user, return its index, and otherwise
+    None. Trailing system messages are ignored.
+
+    Any finished user message counts as a question if it has text and no tool calls or results.
+    """
     for position in reversed(range(len(messages))):
         message = messages[position]
         if message.role not in SYSTEM_ROLES:
@@ -69,8 +73,12 @@ def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> b
 def compact_with_recall(
     context: Context, plan: Plan, candidates: Candidates, question_seq: int
 ) -> tuple[Outcome, RecallResult]:
-    """Compact the window after a user's question, and add what may help to answer it: quotes of the
-    older messages in `candidates`, and the facts remembered about the user."""
+    """Compact the window after a user's question was appended, and add material that may help to
+    answer it. That material comes from `candidates`: quotes of older messages, and facts remembered
+    about the user.
+
+    Returns what compaction did, and a report for the client on what was added.
+    """
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
     # The search results may belong to a purged context with the same id.
@@ -96,8 +104,8 @@ def compact_with_recall(
 
 
 def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int) -> None:
-    """Add the facts remembered about the user to the window, if all of them fit. Otherwise they are
-    offered again with the next user message."""
+    """Add the facts remembered about the user to the window, before the message `question_seq`. If
+    they do not all fit, add none. The next user message then triggers another attempt."""
     window, meta = context.window, context.meta
     if not shared.profile:
         meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_profile=True)
@@ -155,8 +163,8 @@ def _tokens_max(window: Window, plan: Plan) -> int:
 
 
 class _Choice:
-    """Chooses which search results to quote for one user message. `failure` says why the last
-    attempt chose none."""
+    """Chooses which older messages to quote in the window, from those that a search found relevant
+    to a user's new question. If it chooses none, `failure` holds the reason."""
 
     def __init__(self, meta: ContextMeta, candidates: Candidates, question_seq: int) -> None:
         # The leader may have searched before an erasure, a switch of the branch or a hiding.
@@ -175,8 +183,11 @@ class _Choice:
         self.failure = skipped("no_match")
 
     def block(self, items: Sequence[Item], tokens_max: int) -> RecalledItem | None:
-        """Build a block of quotes from the best matches that are not in `items`, or return None if
-        none is needed or fits."""
+        """Build a window entry of at most `tokens_max` tokens that quotes the old messages most
+        relevant to the user's question. Messages already in the window (`items`) are skipped.
+
+        Return None if nothing is worth quoting, or nothing fits.
+        """
         candidates, shown = self._candidates, _shown_places(items)
         outside = [quote for quote in self._quotes if quote.place not in shown]
         if not outside:
@@ -198,7 +209,8 @@ class _Choice:
 
 
 def _shown_places(items: Sequence[Item]) -> Set[Place]:
-    """Return (context id, seq) of every message that a window contains or quotes."""
+    """Return a (context id, seq) pair for every message that a window contains or quotes. The id is
+    "" for messages of the window's own context."""
     shown = {("", item.seq) for item in items if type(item) is MessageItem}
     for block in [item for item in items if type(item) is RecalledItem and item.seq]:
         shown.update([("", seq) for seq in quoted_seqs(block)])
@@ -207,10 +219,11 @@ def _shown_places(items: Sequence[Item]) -> Set[Place]:
 
 
 def _fitting(quotes: Sequence[Quote], room: int) -> list[Quote]:
-    """Choose the quotes of older messages that fit into `room` tokens, best first. Each day's date
-    heading counts once."""
+    """Select as many quotes of older messages as fit into `room` tokens. `quotes` must be sorted
+    with the most relevant first."""
     taken, days = [], set()
     for quote in quotes:
+        # Quotes from the same day share a date heading, so only the first of them pays for it.
         cost = quote.tokens + (0 if quote.day in days else quote.day_tokens)
         if cost <= room:
             room -= cost

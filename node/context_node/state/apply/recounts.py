@@ -23,15 +23,16 @@ from context_windows.window.synthetic_items import (
 def recounted_items(
     items: Sequence[Item], recounts: Sequence[Recount], revision: int
 ) -> list[Item]:
-    """Return a window's items with their token counts replaced by `recounts`, as after a change of
-    model."""
+    """Return a window's messages and summaries with the new token counts in `recounts`, as after a
+    change of model. `revision` is the version of the compaction algorithm to use."""
     by_seq = by_item(recounts)
     new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
     return after_provider_summary(new, revision) or new
 
 
 def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
-    """Group new token counts by the kind and seq of their window item, keeping their order."""
+    """Group new token counts by the message or summary that they are for, keyed by (kind of window
+    entry, seq). Each group keeps its original order."""
     found: dict[tuple[int, int], list[Recount]] = {}
     for recount in recounts:
         found.setdefault((recount.kind, recount.seq), []).append(recount)
@@ -39,9 +40,12 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """Return a window item with the token counts from the first entry of `recounts`. Unless the
-    item is a message, that entry is removed from the list, because the next summary may have the
-    same seq."""
+    """Return a message or summary with new token counts, taken from the first element of
+    `recounts`.
+
+    For anything but a message, that element is also removed from the list. Several summaries can
+    have the same seq, and so take their counts from one list in turn.
+    """
     if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
     if not recounts or not isinstance(item, MessageItem | SummaryItem | RecalledItem):
@@ -56,8 +60,8 @@ def recounted_item(item: Item, recounts: list[Recount]) -> Item:
 
 
 def upper_bound(item: Item) -> Recount:
-    """Return safe token counts for an item that the leader has not counted, using its size in bytes
-    as an upper bound."""
+    """Estimate the token counts of a message or summary without a tokenizer. It assumes one token
+    per byte, so that the estimate is never too low."""
     parts = msgspec.json.decode(item.unedited_body())["parts"]
     sizes = zip(parts, item.parts, strict=True)
     counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
@@ -65,9 +69,12 @@ def upper_bound(item: Item) -> Recount:
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """Update the token counts of the key-value notes, such as order ids, that a window keeps from
-    evicted messages. `counts` alternates between keys and values. If its length is wrong, upper
-    bounds are used."""
+    """A window can keep key-value notes, such as order ids, from messages that were evicted. Return
+    these notes with new token counts.
+
+    `counts` has two numbers per note, for its key and its value. If its length does not match,
+    upper bounds are used instead.
+    """
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]
     return tuple(

@@ -1,11 +1,13 @@
-"""Keeps log entries small by referring to stored messages instead of including them.
+"""Keeps Raft log entries small when a command puts many old messages back into a window.
+
+The leader strips the messages' bodies from the command, and each replica reads them from its own
+database:
 
     data = encode_command(by_reference(command, context))
     ...
     command = with_messages(command, list(referred(command, context, rows)))
 
-A reference is a `StoredMessage` without a body. The command becomes stale if the rows are erased or
-moved to the archive before it is applied.
+If the messages are erased or moved to the archive in between, the command is refused as stale.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,8 +29,8 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context, Rows, RowsGone
 
 CARRIED_BYTES_MAX = 1 << 20
-"""The maximum bytes of old messages that a log entry includes in order to put them back into a
-window. Above this it names only their seqs, and each replica reads them from its database."""
+"""Some commands carry old messages to put back into a window. If those messages exceed this many
+bytes, the command lists only their seqs, and each replica reads them from its own database."""
 
 Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
 AnyReturning = TypeVar("AnyReturning", bound=Returning)
@@ -60,9 +62,12 @@ def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning
 
 
 def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
-    """Yield the old messages that a command puts back into a window, reading any omitted bodies
-    from `rows`, which must reflect all earlier commands. Yield nothing if the command is outdated.
-    Raises `RowsGone` if a message is missing."""
+    """Yield the old messages that a command puts back into a window, complete with their bodies.
+
+    A large command omits the bodies, so they are read through `rows`. All earlier writes must have
+    been flushed to the database. Raises `RowsGone` if a message is missing there. Yields nothing if
+    the command is stale, since it will be refused anyway.
+    """
     assert command.basis is not None
     try:
         check_basis(context, command.basis)
@@ -78,8 +83,8 @@ def referred(command: Returning, context: Context, rows: Rows) -> Iterator[Store
 
 
 def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
-    """Return a copy of a command in which `messages` are the messages to bring back into the
-    window."""
+    """Some commands, such as a branch switch, carry old messages to put back into the window.
+    Return a copy of such a command that carries `messages` instead."""
     if isinstance(command, RebuildWindow):
         return replace(command, messages=tuple(messages))
     if isinstance(command, SwitchBranch | PutConfig):

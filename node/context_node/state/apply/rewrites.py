@@ -1,9 +1,12 @@
-"""Applies explicit changes to a window: replacing messages by a summary, or rebuilding the window
-from the history. It also records when a call to a summarizer or webhook begins or fails.
+"""Applies explicit edits to a window: replacing messages with a summary, or rebuilding the window
+from the chat's history. It also records when a call to a summarizer begins or fails.
 
-Any `ApiError` is raised before the state changes. Invariants: the history is never touched (W6); a
-tool call is never separated from its result (W2); unanswered tool calls, the system prompt and
-pinned messages stay (W2, W3). docs/design/windows.md ("Rewriting") has the detailed rules.
+An edit never changes the history, and never separates a tool call from its result. The system
+prompt, pinned messages and unanswered tool calls stay in the window. A refused edit raises
+`ApiError` before anything has changed.
+
+See "Rewriting" in docs/design/windows.md for details, and promises W2, W3 and W6 in
+docs/promises.md.
 """
 
 from collections.abc import Sequence
@@ -82,7 +85,8 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
         items = without_entries(items, covers)
     run, hiding = context.meta.window.run, context.meta.history.hiding
     is_of_run = run is not None and run.until_ms > 0 and run.covers == command.covers
-    # What a policy's compactor drops may still be recalled.
+    # Messages that a client drops are hidden from the model. Those that the policy's summarizer
+    # drops are not, so that recall can still quote them.
     if not command.replacement and not is_of_run:
         gone = without(context.meta.branch.between(*covers), held_ranges(to_extents(items)))
         (hiding := hiding or Hiding()).check_room()
@@ -115,7 +119,7 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
 
 
 def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> CommandOutcome:
-    """Build the window again from the history."""
+    """Discard a context's window, and build a new one from the chat's history."""
     check_version(context, command.if_version)
     plan = state.plan(context, command.rules)
     window = rebuilt(context, command.messages, command.through_seq, plan)
@@ -134,8 +138,12 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
 def finish_rewrite(
     state: ShardState, context: Context, outcome: Outcome, reason: str, *, is_trimmed: bool = False
 ) -> CommandOutcome:
-    """Finish a command that has edited a window: increment the context's version, store a snapshot
-    of the window, and return the result and the event for subscribers."""
+    """Finish a command that has edited a window: increment the context's version and save a
+    snapshot of the window. Return the client's result and the event for subscribers.
+
+    `reason` labels the edit, such as "pin". `is_trimmed` says that the command left out messages
+    for lack of room.
+    """
     context.meta.version += 1
     state.note_rewrite(context, outcome, reason, is_trimmed=is_trimmed)
     state.touch(context)
@@ -143,8 +151,12 @@ def finish_rewrite(
 
 
 def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
-    """Reserve a range of messages for the summarizer or webhook. Raises `VersionConflict` if a run
-    is in progress, or the next one must wait."""
+    """Record that a range of messages is about to be sent to the model or webhook that summarizes
+    them.
+
+    Raises `VersionConflict` if the context already has such a call in progress, or must wait
+    because of a retry delay or its hourly limit.
+    """
     context = state.existing(command)
     check_active(context)
     meta = context.meta
@@ -160,7 +172,8 @@ def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
 
 
 def fail_run(state: ShardState, command: FailRun) -> None:
-    """Record that a run of the summarizer or webhook has failed, unless it has already ended."""
+    """Record that a call to the model or webhook that summarizes messages has failed. Do nothing if
+    that call is no longer in progress."""
     context = state.existing(command)
     run = context.meta.window.run
     if run is not None and run.until_ms and run.number == command.number:
@@ -174,8 +187,8 @@ _decode = msgspec.json.Decoder(dict[str, Any]).decode
 def _replaced_range(
     context: Context, command: RewriteWindow, covers: tuple[int, int], version: int
 ) -> list[Item]:
-    """Return the window's items with the inclusive range `covers` replaced by the command's
-    messages."""
+    """Return the window's entries with the messages in the inclusive seq range `covers` replaced by
+    `command.replacement`, which is usually a summary."""
     first, last = covers
     items, if_version = context.window.items, command.if_version
     spans = Spans.of(items, _links(context), context.meta.head_seq)
@@ -201,10 +214,12 @@ def _replaced_range(
 
 
 def _links(context: Context) -> Links:
-    """Pair the window's tool calls with their results. A streaming message is marked as waiting, so
-    that it cannot be replaced while it may still change."""
+    """Pair the window's tool calls with their results, to determine which messages can safely be
+    replaced by a summary."""
     items = context.window.items
     links = link(items)
+    # Treat a streaming message like an unanswered call, so that it is not replaced while it may
+    # still change.
     for position, item in enumerate(items):
         if item.is_message(context.meta.open_seq):
             links.unit_of[position].waiting = True
@@ -234,8 +249,11 @@ def _summaries(
 
 
 def _check_self_contained(items: Sequence[Item], *, may_wait: bool) -> None:
-    """Raise `Unprocessable` if a replacement has a tool result without its call, or a call without
-    its result. With `may_wait`, calls at the end may lack results."""
+    """Check the messages that a client wants to put into a window in place of others. Raise
+    `Unprocessable` if they have a tool result without its call, or a call without its result.
+
+    If `may_wait` is true, calls at the very end need no result yet.
+    """
     scratch = joined(items)
     is_marked = any(
         call.marker is not None for calls in scratch.open_calls.values() for call in calls
@@ -266,11 +284,14 @@ def _with_replacement(
 def _replaced_whole(
     context: Context, command: RewriteWindow, through: int, version: int
 ) -> list[Item]:
-    """Return a window's items with all messages up to seq `through` replaced by the command's
-    messages.
+    """Return the window's entries with everything up to seq `through` replaced by
+    `command.replacement`.
 
-    Pinned messages stay. So does the system prompt, unless the command replaces it
-    (`replace_system`), and so do unanswered tool calls, unless the new messages repeat them.
+    Some messages are kept:
+
+    - pinned messages
+    - the system prompt, unless `command.replace_system` is set
+    - unanswered tool calls, unless the replacement repeats them
     """
     check_version(context, command.if_version)
     items = context.window.items
@@ -296,9 +317,13 @@ def _replaced_whole(
 
 
 def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
-    """Find the messages that must stay when a client replaces the whole window: a streaming answer,
-    and unanswered tool calls that the replacement (`summaries`) does not repeat. Return the `id()`
-    of their groups in `links`."""
+    """Find the unfinished messages that must survive when a client replaces the whole window with
+    `summaries`. These are a streaming answer and any unanswered tool calls, unless the replacement
+    repeats them.
+
+    `links` groups each message with its related tool calls and results. The return value holds the
+    Python `id()` of each group to keep.
+    """
     items = context.window.items
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
     waiting = {
@@ -318,8 +343,9 @@ def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) ->
 def _without_present(
     messages: Sequence[PreparedMessage], items: Sequence[Item]
 ) -> Sequence[PreparedMessage]:
-    """Drop the system messages that the window keeps anyway. They would be duplicated when a client
-    reads a window, shortens it and sends it back."""
+    """Return `messages` without the system messages that the window (`items`) already has and will
+    keep. Otherwise, a client that reads a window, shortens it and sends it back would duplicate the
+    system prompt."""
     if not any(message.role in SYSTEM_ROLES for message in messages):
         return messages
     present = [
@@ -338,8 +364,11 @@ def _without_present(
 def _with_new_prefix(
     items: Sequence[Item], links: Links, covered: set[int], summaries: Sequence[Item], through: int
 ) -> list[Item]:
-    """Replace the `covered` items by `summaries`. New system messages take the place of the old
-    system prompt, and the rest go where the first covered item was."""
+    """Return a window's entries with those at the positions in `covered` replaced by `summaries`.
+
+    Any system messages among `summaries` replace the old system prompt. The others are inserted
+    where the first removed entry was.
+    """
     systems = [item for item in summaries if item.role in SYSTEM_ROLES]
     rest = [item for item in summaries if item.role not in SYSTEM_ROLES]
     gone = set(covered)
@@ -381,8 +410,12 @@ def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
 
 
 def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = False) -> None:
-    """Raise `Unprocessable` if a rewritten window has only system messages, which providers refuse,
-    or if it exceeds the budget and `may_evict` is false."""
+    """Check that `items` would make a valid window for the context after an edit, and raise
+    `Unprocessable` if not.
+
+    The window must keep more than system messages, or providers would refuse it. It must also fit
+    the budget, unless `may_evict` says that compaction will follow.
+    """
     _check_provider_summary(context.window.items, items)
     items = without_stale_blocks(items)
     tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
@@ -405,9 +438,12 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
 
 
 def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
-    """Raise `Unprocessable` if an edit of a window removes a summary made by the model provider,
-    but keeps the messages before it. That summary made them count as zero tokens, so without it the
-    window could exceed its budget (W1)."""
+    """Raise `Unprocessable` if an edit of a window removes a summary that the model provider wrote,
+    but keeps the messages that it summarizes.
+
+    Those messages count as zero tokens because of that summary. Without it, the window could exceed
+    its budget (promise W1 in docs/promises.md).
+    """
     found = find_provider_summary(before)
     if found is None or find_provider_summary(after) is not None:
         return

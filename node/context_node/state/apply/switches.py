@@ -1,11 +1,11 @@
 """Switches a chat between its branches, which arise when a message is edited or regenerated.
 
-The leader reconstructs the window that the target branch last had, and sends it with the command.
-The same mechanism, without a change of branch, replaces the window when messages are hidden or
-shown, or the settings change.
-
-Invariants: a window has only messages of the active branch; every switch stores a snapshot of the
+A window may contain only messages of the active branch. So the leader reconstructs the window that
+the other branch last had, and sends it with the command. Every switch saves a snapshot of the new
 window.
+
+The same code also replaces the window without changing branches, after messages are hidden or
+unhidden, or the context's settings change.
 """
 
 import dataclasses
@@ -56,7 +56,8 @@ class Switch(NamedTuple):
 
 
 def switch_branch(state: ShardState, context: Context, command: SwitchBranch) -> CommandOutcome:
-    """Switch a context's active branch. An `ApiError` leaves the state unchanged."""
+    """Switch a chat to another branch, such as an earlier variant of a regenerated answer. If the
+    command is refused, this raises `ApiError` and changes nothing."""
     check_guards(command, context.meta.version, context.meta.last_seq)
     switch = prepare_switch(state, context, command.head, command.rules, command.hiding)
     if switch is not None:
@@ -68,9 +69,12 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
 ) -> Switch | None:
-    """Compute the window that a chat gets by switching to the branch that ends at `head`, without
-    changing the context. Return None if nothing would change. Raises `Stale` if the leader did not
-    send the messages for that window."""
+    """Compute the window that a chat would get by switching to the branch described by `head`. The
+    context is not modified. Pass `hiding` to also change which messages are hidden from the model.
+
+    Returns None if there is nothing to change. Raises `Stale` if `head` lacks messages that the new
+    window needs.
+    """
     if head.seq == context.meta.head_seq and hiding is None:
         return None
     return compacted_switch(state, context, head, head_window(context, head, hiding), rules, hiding)
@@ -79,9 +83,14 @@ def prepare_switch(
 def head_window(
     context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
 ) -> Window:
-    """Build the window for the branch that a chat switches to, from the messages in `head` and in
-    the current window. Raises `Stale` if a message is in neither. Set `is_recounted` if the model
-    changes too, which drops any quotes from the user's other chats."""
+    """Assemble the window for the branch that a chat is switching to. Its messages are taken from
+    `head` and from the current window, and `Stale` is raised if one is in neither.
+
+    Args:
+        hiding: The messages to hide from the model, if the command changes them.
+        is_recounted: Whether the context also changes models. If so, text quoted from the user's
+            other chats is not carried over.
+    """
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
     if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
@@ -182,22 +191,25 @@ def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
 
 
 def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
-    """The pinned messages of a window."""
+    """Return the seqs of the pinned messages in a window, given its stored layout."""
     return {extent.seq for extent in extents if isinstance(extent, Edited) and extent.pinned}
 
 
 def told_ranges(items: Iterable[Item]) -> list[Range]:
-    """The messages that a window has, or has a summary of."""
+    """Return the seq ranges of the messages that a window contains, either directly or as part of a
+    summary."""
     return merged(
         (item.seq, item.to_seq) for item in items if type(item) in (MessageItem, SummaryItem)
     )
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
-    """Relabel a window's summaries that are newer than `base_version` as created at `version`.
+    """Make sure that summaries carried over from another branch of a chat are saved with the new
+    branch's window.
 
-    A summary's text is stored only with the window version that created it. These summaries come
-    from another branch of the chat, so a fork of this branch would otherwise lack their text.
+    A summary's text is stored only in the window snapshot of the version that created it. A fork of
+    the new branch would lack the other branch's snapshots. So this returns the window's layout with
+    every summary newer than `base_version` relabelled as created at `version`.
     """
     positions = count()
     return [

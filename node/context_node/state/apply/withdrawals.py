@@ -1,8 +1,9 @@
-"""Removes a chat's text from the user's other chats when it is erased or hidden.
+"""Removes quotes of a chat from the same user's other chats, once the quoted text is erased or
+hidden.
 
-A window may quote other chats of the same user, which are then marked as quoted. Invariant: a
-command that removes content from a marked chat also stores a cleanup task (`Withdrawal`), so no
-failure can lose that task. `service/windows/withdrawals.py` carries it out.
+A chat is flagged before others may quote it. Any command that removes content from a flagged chat
+also stores a cleanup task, a `Withdrawal`. Both happen in one Raft entry, so a crash cannot lose
+the task. `service/windows/withdrawals.py` carries it out.
 """
 
 from typing import NamedTuple
@@ -30,7 +31,7 @@ SCOPES_MAX = 256
 
 def share(state: ShardState, command: ShareContext) -> None:
     """Record that the user's other chats may quote this context, so that a later erasure removes
-    those quotes too. The context's revision and times do not change."""
+    those quotes too. This does not affect the context's change counter or its timestamps."""
     context = state.existing(command)
     sharing = context.meta.sharing
     if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
@@ -39,8 +40,9 @@ def share(state: ShardState, command: ShareContext) -> None:
 
 
 def withhold(state: ShardState, command: WithholdMessages) -> None:
-    """Stop the user's other chats from quoting this context's messages up to a seq. This does not
-    count as a write that postpones the context's expiry."""
+    """Stop the user's other chats from quoting this context's messages up to `command.through_seq`,
+    for example because they mention a fact that should be forgotten. This does not postpone the
+    context's expiry."""
     context = state.existing(command)
     meta = context.meta
     has_grown = meta.last_seq > command.last_seq
@@ -53,8 +55,9 @@ def withhold(state: ShardState, command: WithholdMessages) -> None:
 
 
 class SharedState(NamedTuple):
-    """What decides which of a context's messages the user's other chats may quote. If a command
-    changes any of it, as an erasure does, the existing quotes must be removed."""
+    """The properties of a context that determine which of its messages other chats may quote. They
+    are compared before and after a command. If they differ, as after an erasure, existing quotes of
+    the context must be removed."""
 
     status: int
     erasures: int
@@ -64,8 +67,9 @@ class SharedState(NamedTuple):
 
 
 def shared_state(context: Context | None) -> SharedState | None:
-    """Capture what decides which of a context's messages other chats may quote, to compare before
-    and after a command. Return None if no other chat can have quoted this context."""
+    """Return the properties of a context that determine which of its messages other chats may
+    quote, so that the caller can see whether a command changes them. Return None if the context has
+    never been shared with other chats."""
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
     is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
@@ -76,12 +80,17 @@ def shared_state(context: Context | None) -> SharedState | None:
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
-    """Schedule the removal of a context's quotes from other contexts, if log entry `index` has
-    purged it or changed what may be quoted."""
+    """Schedule the removal of this context's text from the chats that quote it, if the command just
+    applied requires that. Erasing or hiding a message does, for example.
+
+    `before` is the result of `shared_state` before the command, and `index` is the command's Raft
+    log index.
+    """
     meta, now = context.meta, shared_state(context)
     assert now is not None
     if context.id not in state.contexts:
         state.withdrawals[index] = Withdrawal(context.id, meta.sharing.shared_in, (0,))
+    # Joining a further scope invalidates no quotes, so compare only the scopes from before.
     elif now._replace(is_in_scopes=now.is_in_scopes[: len(before.is_in_scopes)]) != before:
         erased = tuple(erased_seqs(meta.history.erasures[before.erasures :]))
         state.withdrawals[index] = Withdrawal(context.id, meta.sharing.shared_in, erased)
@@ -102,8 +111,12 @@ def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) ->
 
 
 def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
-    """Raise `Stale` if an append's quotes from the user's other chats may be outdated: text was
-    erased or hidden there since the search, or this context may no longer read those chats."""
+    """Check that an append may still use the quotes that the leader found for it in the user's
+    other chats.
+
+    Raises `Stale` if text in those chats has been erased or hidden in the meantime, or if this
+    context has lost access to them.
+    """
     index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
     if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
         raise Stale("Quotes of other contexts were withdrawn during the search.")

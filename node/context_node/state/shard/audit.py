@@ -1,11 +1,14 @@
-"""Audit events: who erased or administered what, and when.
+"""The entries of the audit log, which says who erased or administered what, and when.
 
-A shard records each erasure with the command that makes it, so neither exists without the other.
-The system group records calls. Restores repeat the recorded erasures (`backup/erasures.py`).
-They also bring the old cluster's events along, which only `GET /v1/audit` reads.
+An erasure is logged in its shard by the same command that performs it, so neither can exist without
+the other. Audited API calls are logged in the cluster-wide Raft group.
 
-Invariant: an event has no content. It names a context only by a hash, because ids often name a
-person, and must leave the disk with their context.
+Restoring a backup repeats the logged erasures, so that erased data stays erased (see
+`backup/erasures.py`). It also imports the old cluster's audit log, but only for display by `GET
+/v1/audit`.
+
+An entry never contains text from a chat. It does not even contain the context's id, only a hash of
+it, because ids often name a person.
 """
 
 from hashlib import sha256
@@ -26,7 +29,8 @@ Cause = Literal["request", "selector", "retention", "restore"]
 
 
 class Actor(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Who caused an audited action. The strings are empty if no request caused it."""
+    """Identifies the API key and request behind an entry in the audit log. The key and request
+    fields are empty for automatic actions, such as deleting an expired context."""
 
     key_id: str = ""
     key_name: str = ""
@@ -44,17 +48,19 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     at_ms: int
     action: str
-    """What was done: `PURGE` for a purged context, `ERASE_MESSAGE` for an erased message, or else
-    the name of the API route that was called."""
+    """The name of the audited action. It is "purgeContext" if a whole context was erased, and
+    "eraseMessage" if one message was. For an API call, it is the name of the route."""
     actor: Actor
     subject: str = ""
-    """The hash of the affected context's id, or of the filter that selected contexts."""
+    """A hash of the id of the context that the audited action affected. For an action on many
+    contexts, it is a hash of the filter that selected them."""
     target: str = ""
-    """The policy, node or shard that the call acted on. It never contains user data."""
+    """The policy, node or shard that the audited API call acted on. It never contains user data."""
     outcome: str = "ok"
-    """"ok", or the error code if the call failed."""
+    """The result of the audited action: "ok", or an error code if it failed."""
     count: int | None = None
-    """The number of messages in a purged context, or of contexts that a filter selected."""
+    """How much the audited action affected. If it erased one context, this is the number of
+    messages. If it selected contexts with a filter, this is the number of contexts."""
     seq: int = 0
     """The seq of the erased message, or 0 for other events."""
     incarnation: int = 0
@@ -62,8 +68,12 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """When the affected context was created. This tells it apart from other contexts with the same
     id, even after a restore."""
     reached_ms: int = 0
-    """If the shard's clock was once wrongly ahead, the latest time that it showed. This erasure is
-    newer than any backup dated up to that time, even if `at_ms` is earlier."""
+    """The latest time that the shard's clock had shown before an administrator set it back, in Unix
+    milliseconds.
+
+    A backup made while the clock ran ahead can look newer than an erasure that really came after
+    it. This value lets a restore put the two in the right order.
+    """
 
 
 class AuditFilter(msgspec.Struct, frozen=True):
@@ -87,8 +97,12 @@ class NoteCall(msgspec.Struct, frozen=True, array_like=True, tag="audit/1"):
 
 
 class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-restore/1"):
-    """Store one batch of a backup's audit events, replacing those of any earlier restore. Of the
-    `total` events, ordered by time, `skipped` come before this batch."""
+    """A command that imports a batch of audit events from a backup. They replace the events that
+    any earlier restore imported.
+
+    `total` is the number of events in all batches, and `skipped` is the number in the earlier
+    batches. Events are sent oldest first.
+    """
 
     at_ms: int
     total: int
@@ -97,6 +111,6 @@ class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-res
 
 
 def subject_hash(text: str) -> str:
-    """Hash a context id or a filter for the audit log, as the first 32 hex digits of its
-    SHA-256."""
+    """Return the hash that the audit log stores in place of a context id or a search filter, which
+    might name a person. It is the first 32 hex digits of the SHA-256."""
     return sha256(text.encode()).hexdigest()[:32]

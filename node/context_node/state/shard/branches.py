@@ -1,12 +1,12 @@
-"""The tree of a history: which message follows which, and which branch is active.
+"""Tracks the branches of a chat, which arise when a user edits a question or regenerates an answer.
+
+The messages form a tree. A message's parent is normally the message with the previous seq, and the
+first message has the parent 0. A parent always has a lower seq than its children.
 
     branch = meta.tree.branch(9)     # the messages from the first one to message 9
     branch.ranges                    # [(1, 2), (5, 6), (9, 9)]
     4 in branch                      # False
     meta.tree.siblings([5])          # {5: [3, 5]}
-
-A message follows its parent, which is the message before it unless the tree names another one. 0 is
-the parent of a first message. Invariant: a parent has a lower seq, so seqs ascend along a branch.
 """
 
 from bisect import bisect_right
@@ -20,11 +20,11 @@ from msgspec.structs import replace
 from context_windows.window.ranges import Range
 
 BRANCHES_MAX = 10_000
-"""The maximum number of times that a context's history may branch. Each branch takes about 7 bytes
-of the context's record."""
+"""The maximum number of branches that edits and regenerated answers may add to one chat. Each takes
+about 7 bytes to store."""
 LEFT_MAX = 1_000
-"""For how many of its previously active branches a chat remembers the version at which the user
-switched away. That version locates the branch's window if the user switches back."""
+"""The maximum number of inactive branches for which a chat remembers when they were last active. If
+the user switches back to such a branch, the window from that moment can be found again."""
 
 _first = itemgetter(0)
 
@@ -34,11 +34,12 @@ class Branch:
     """One path through a context's tree of messages, from a first message to `head`."""
 
     ranges: list[Range]
-    """The seqs on the branch, as ascending ranges that are not adjacent."""
+    """The seqs of the branch's messages, as sorted inclusive ranges with gaps between them, such as
+    `[(1, 2), (5, 6)]`."""
 
     @property
     def head(self) -> int:
-        """The last message; 0 if there is none."""
+        """The seq of the branch's last message, or 0 if the branch is empty."""
         return self.ranges[-1][1] if self.ranges else 0
 
     def __contains__(self, seq: int) -> bool:
@@ -76,7 +77,8 @@ class Branch:
         return self.before(seq, count) + self.after(seq - 1, count + 1)
 
     def shared_seq(self, other: "Branch") -> int:
-        """The last message that both branches have; 0 if they have none."""
+        """Return the seq of the last message that the two branches have in common, or 0 if there is
+        none."""
         shared = 0
         for mine, theirs in zip(self.ranges, other.ranges, strict=False):
             if mine[0] != theirs[0]:
@@ -92,20 +94,27 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     message is edited or regenerated; until then, all fields have their defaults."""
 
     parents: tuple[tuple[int, int], ...] = ()
-    """(seq, parent) for each message whose parent is not `seq - 1`, in ascending order."""
+    """A (seq, parent seq) pair for each message that starts a new branch of the chat, sorted by
+    seq. The parent of every other message is `seq - 1`."""
     head: int | None = None
-    """The last message of the active branch; None if that is the newest message."""
+    """The seq of the last message on the chat's active branch. None means the chat's newest
+    message, which is the usual case."""
     switched_version: int = 0
-    """The context's version after the last switch of the branch; 0 if there was none."""
+    """The context's version just after the chat last switched to another branch, or 0 if it never
+    has."""
     left: tuple[tuple[int, int], ...] = ()
-    """For each formerly active branch, its last seq and the last version at which it was active."""
+    """The branches of the chat that the user has switched away from. Each is a pair: the seq of its
+    last message, and the context's last version before the switch."""
     pins: tuple[int, ...] = ()
-    """The pinned messages that are hidden or on an inactive branch. Other pins are stored in the
-    window."""
+    """The seqs of pinned messages that cannot be in the window at present, because they are hidden
+    from the model or on an inactive branch. They are listed here so that they are still pinned when
+    they return."""
     omitted: tuple[Range, ...] = ()
-    """If this context is a fork (a copy of one branch of another chat), the seq ranges of the other
-    branches, which were not copied. Empty placeholders fill them, so that the copied messages keep
-    their seqs."""
+    """The seq ranges that hold only empty placeholders.
+
+    Forking a chat copies just one of its branches into a new context. Placeholders stand in for the
+    messages of the other branches, so that the copied messages keep their seqs.
+    """
 
     def omits(self, seq: int) -> bool:
         """Return whether message `seq` is only a placeholder, because this context was copied from
@@ -120,8 +129,11 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return seq - 1
 
     def branch(self, head: int) -> Branch:
-        """The branch that ends at message `head`; an empty one for 0."""
+        """Return the path from the start of the chat to the message with seq `head`. It is empty if
+        `head` is 0."""
         ranges = []
+        # Walk towards the root one run of consecutive seqs at a time, so that the cost depends on
+        # the number of branches and not of messages.
         position = len(self.parents)
         while head > 0:
             position = bisect_right(self.parents, head, hi=position, key=_first)
@@ -131,7 +143,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return Branch(ranges[::-1])
 
     def children(self, seq: int, last_seq: int) -> list[int]:
-        """The messages that follow message `seq`, ascending. `last_seq` is the newest message."""
+        """Return the sorted seqs of the messages whose parent is message `seq`. `last_seq` is the
+        seq of the chat's newest message."""
         named = [child for child, parent in self.parents if parent == seq]
         return [seq + 1, *named] if seq < last_seq and self.parent(seq + 1) == seq else named
 
@@ -168,13 +181,14 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return under.head
 
     def with_message(self, seq: int) -> "Tree":
-        """The tree after the new message `seq` has joined the active branch."""
+        """Return the tree that results from appending message `seq` to the active branch."""
         if self.head is None:
             return self
         return replace(self, parents=(*self.parents, (seq, self.head)), head=None)
 
     def switched(self, head: int, last_seq: int, version: int) -> "Tree":
-        """Return a copy in which the branch ending at `head` is active from `version` on."""
+        """Return a copy of the tree whose active branch ends at message `head`. `last_seq` is the
+        chat's newest seq, and `version` is the context's version after the switch."""
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
         new_head = None if head == last_seq else head
@@ -183,8 +197,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
-        """Return a copy without the messages after `last_seq` and the branch switches after
-        `version`. Its active branch ends at `head`."""
+        """Return a copy of the tree cut back to an earlier point, when the context was at `version`
+        and its newest message was `last_seq`. The copy's active branch ends at message `head`."""
         left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(
             self.parents[: bisect_right(self.parents, last_seq, key=_first)],
@@ -212,11 +226,12 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
 
 
 def seqs_in(ranges: Iterable[Range]) -> Iterator[int]:
-    """The seqs of these ranges, in their order."""
+    """Yield every seq in these inclusive ranges. For example, `[(1, 2), (5, 5)]` yields 1, 2 and
+    5."""
     for first, last in ranges:
         yield from range(first, last + 1)
 
 
 def count_in(ranges: Iterable[Range]) -> int:
-    """The number of messages in these ranges."""
+    """Return the total number of seqs in these inclusive ranges."""
     return sum([last - first + 1 for first, last in ranges])

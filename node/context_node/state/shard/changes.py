@@ -1,7 +1,10 @@
-"""The rows that commands read from the database, and the changes that are not yet stored there.
+"""Connects a shard's in-memory state to its database.
 
-Invariant: the changes are a function of the log. Storing them together with the applied index at
-that moment neither loses nor repeats any.
+Applying a Raft command does not write to the database. It queues its writes in `Changes`, and a
+later flush stores them together with the index of the last applied log entry. After a crash,
+replaying the log from that index therefore neither loses nor repeats a write.
+
+`Found` and `StoredRows` supply the rows that a command needs to read.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -31,39 +34,50 @@ from context_windows.window.ranges import Range
 Row = TypeVar("Row")
 
 PURGE_BYTES = 8 << 10
-"""The estimated bytes that purging one context writes to the database. Counting them as pending
-writes splits a mass purge into transactions that are small enough for a nearly full disk."""
+"""An estimate of the bytes that the database writes to permanently delete one context. It is used
+to split a mass deletion into transactions small enough for a nearly full disk."""
 
 
 CHARGE_BYTES: Final = 256
 """The approximate memory used by the record of one model call's token usage."""
 
 REWRITES_MAX: Final = 1_000
-"""The maximum number of snapshots of a context's earlier windows that one command may read. An
-erasure that must clean more is split into several commands."""
+"""The maximum number of saved snapshots of a context's window that one Raft command may read.
+
+Erasing a message must remove its traces from such snapshots. If there are more than this, the work
+is split over several commands.
+"""
 
 
 class StoredRows(Protocol):
-    """Read access to a shard's database. All applied changes must be flushed first, so that every
-    replica reads the same rows. `ordinal` is a context's number within its shard."""
+    """Lets a Raft command read from the shard's database while it is being applied.
+
+    Pending writes must be flushed first, so that every replica reads the same rows. The methods
+    identify a context by `ordinal`, its integer key in that database.
+    """
 
     def messages(self, ordinal: int, ranges: Iterable[Range]) -> Sequence[BodyInfoRow]:
-        """Read a context's messages in these inclusive seq ranges, except those that are only in
-        the archive."""
+        """Read the messages in these inclusive seq ranges, for the context whose database key is
+        `ordinal`. Messages that have been moved to the archive are left out."""
         ...
 
     def rewrites(self, ordinal: int, first: int, last: int) -> Sequence[tuple[int, bytes]]:
-        """Read a context's past windows with versions in [first, last], as ascending (version,
-        record) pairs. Only the newest `REWRITES_MAX` are returned."""
+        """Read the saved snapshots of a context's window, from version `first` through `last`.
+        `ordinal` is the context's database key.
+
+        Returns (version, encoded snapshot) pairs, oldest first. If there are more than
+        `REWRITES_MAX`, the oldest are left out.
+        """
         ...
 
     def keys(self, ordinal: int) -> Sequence[tuple[bytes, CommandResult]]:
-        """The context's idempotency keys as they are stored, each with its result."""
+        """Read the idempotency keys of the context whose database key is `ordinal`. Each is paired
+        with the result of the request that used it."""
         ...
 
     def patched(self, ordinal: int, seq: int) -> PatchedRow | None:
-        """Read the changes made to a message's metadata since it was appended, or return None if
-        there are none."""
+        """Read the edits that clients have made to the metadata of message `seq`, or return None if
+        there are none. `ordinal` is the context's database key."""
         ...
 
 
@@ -75,18 +89,22 @@ class Found:
     key: KeyRow | None = None
     ids: Mapping[str, IdRow] = field(default_factory=dict)
     patched: Mapping[int, PatchedRow] = field(default_factory=dict)
-    """The earlier metadata changes of the message that the command patches, by seq."""
+    """For a command that edits a message's metadata, the stored result of previous edits to that
+    message, keyed by its seq."""
     rows: StoredRows | None = None
-    """Database access, for the commands that erase a message or finish copying a context."""
+    """A reader for the shard's database. It is provided only to commands that read rows while they
+    are applied, such as the erasure of a message."""
 
 
 NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
-    """A batch of rows of a restored or forked context that waits to be written. `ordinal` is the
-    context's number within the shard. `meta`, its settings and counters, is set if this batch
-    completes the context."""
+    """A batch of rows, queued for the database, of a context that is being forked or restored.
+
+    `ordinal` is the new context's database key. `meta` holds its settings and counters, and is set
+    only on the batch that completes the context.
+    """
 
     ordinal: int
     batch: RowBatch
@@ -95,48 +113,59 @@ class LoadedBatch(NamedTuple):
 
 @dataclass(slots=True)
 class Changes:
-    """The rows that the next flush writes and deletes, by table. Contexts are identified by their
-    ordinal, which is their number within the shard."""
+    """The database writes and deletions that a shard has queued in memory since its last flush.
+    Most refer to a context by its `ordinal`, which is its integer key in the database."""
 
     messages: list[MessageRow] = field(default_factory=list)
     trimmed: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
-    """The seq ranges of archived messages to delete, by context number. They are deleted before
-    `messages` are written."""
+    """Messages to delete from the node's disk because the archive now has them. Maps a context's
+    database key to seq ranges. A flush performs these deletions before it inserts messages."""
     never_stored: list[MessageRow] = field(default_factory=list)
-    """Messages that were archived and dropped locally before they had been written to the node's
-    database. They must still be added to the search index."""
+    """Messages that moved to the Postgres archive before this node got round to writing them to its
+    own database. They no longer need to be written, but must still be added to the search index."""
     erased_messages: list[int] = field(default_factory=list)
     """The row ids of erased messages, to be removed from the search index."""
     message_ids: list[tuple[int, str, IdRow]] = field(default_factory=list)
-    """The message ids to store, as (context number, id, row)."""
+    """Client-chosen message ids that wait to be written to the database. Each entry is (the
+    context's database key, the message id, the row to store for it)."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
-    """The past windows to store, as (context number, version, record)."""
+    """Snapshots of windows that wait to be written to the database. Each entry is (the context's
+    database key, its version, the encoded snapshot)."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The cutoffs for deleting old idempotency keys, by context number: (serial number of the
-    oldest key to keep, earliest time to keep in ms)."""
+    """Tells the next flush which old idempotency keys to delete. Maps a context's database key to
+    two cutoffs: the lowest serial number to keep, and the earliest time to keep in Unix
+    milliseconds."""
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
-    """Idempotency keys to delete, as (first context number, last context number, cutoff time in
-    ms)."""
+    """Queued bulk deletions of expired idempotency keys. An entry `(first, last, cutoff_ms)`
+    deletes those older than `cutoff_ms` in all contexts whose database keys run from `first` to
+    `last`."""
     erased_ids: list[tuple[int, int]] = field(default_factory=list)
-    """(context number, seq) of the messages whose stored content hash must be erased."""
+    """The erased messages whose content hash, kept to recognise retries, must still be wiped from
+    the database. Each entry is (the context's database key, seq)."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
-    """(context number, stored key) of the idempotency keys whose request hash must be erased."""
+    """The idempotency keys of requests that wrote content which has since been erased. The next
+    flush wipes the request hash stored with each. An entry is (the context's database key, the
+    idempotency key as stored)."""
     purged: list[int] = field(default_factory=list)
-    """The internal numbers of the contexts whose rows must be deleted, because they were purged or
-    because a fork or restore was abandoned halfway."""
+    """The database keys of the contexts whose rows the next flush must delete. These contexts were
+    either permanently deleted, or left incomplete by an abandoned fork or restore."""
     purged_ids: set[str] = field(default_factory=set)
-    """The ids of purged contexts. An id that has been reused since is also in `contexts`."""
+    """The ids of the contexts that were permanently deleted since the last flush. An id stays in
+    this set even if a new context has reused it."""
     contexts: dict[str, Context] = field(default_factory=dict)
-    """The contexts whose record must be written, along with their new idempotency keys."""
+    """The contexts that have changed since the last flush, by id. The next flush saves their state
+    and their new idempotency keys."""
     policies: set[str] = field(default_factory=set)
     preambles: set[int] = field(default_factory=set)
-    """The numbers of the contexts whose own instructions or tools have changed."""
+    """The database keys of the contexts whose system instructions or tool definitions have changed
+    since the last flush."""
     patched: dict[int, dict[int, PatchedRow]] = field(default_factory=dict)
-    """Changes to the metadata of messages, by context number and seq."""
+    """Edits to message metadata that wait to be written, keyed by the context's database key and
+    then by seq."""
     loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
-    """The audit events that wait to be written. Each is paired with the id of the erased context,
-    or with "" if it records an API call. Only the event is stored, because ids may name a
+    """The audit events that wait to be written, as (event, context id) pairs. The id is empty
+    unless the event is an erasure. It is never stored with the event, because it may name a
     person."""
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
@@ -144,7 +173,7 @@ class Changes:
     pending_bytes: int = 0
 
     def touch(self, context: Context) -> None:
-        """Note that the context's record changed."""
+        """Mark a context as changed, so that the next flush saves it."""
         self.contexts[context.id] = context
 
     def touch_policy(self, record: PolicyRecord) -> None:
@@ -154,19 +183,19 @@ class Changes:
             self.pending_bytes += record.size_bytes
 
     def add_message(self, context: Context, row: MessageRow) -> None:
-        """Store the context's newest message."""
+        """Queue a newly appended message to be written to the database."""
         self.messages.append(row)
         self.pending_bytes += len(row[1]) + len(row[2])
         context.tail.append(row)
 
     def add_rewrite(self, context: Context, version: int, record: bytes) -> None:
-        """Queue the record of a context's window at this version, including the text of any new
-        summary."""
+        """Queue a snapshot of a context's window at `version` to be written to the database.
+        `record` is the encoded snapshot, including the text of any new summary."""
         self.rewrites.append((context.ordinal, version, record))
         self.pending_bytes += len(record)
 
     def add_charge(self, charge: Charge) -> None:
-        """Queue the token usage of a model call for the usage ledger."""
+        """Queue the token usage of one model call to be added to the stored usage statistics."""
         self.charges.append(charge)
         self.pending_bytes += CHARGE_BYTES
 
@@ -186,15 +215,16 @@ class Changes:
         self.pending_bytes += len(row[1]) + len(row[2])
 
     def put_id(self, context: Context, message_id: str, row: IdRow) -> None:
-        """Queue the row of a message id, replacing any pending row for that id."""
+        """Queue a database write that maps a client-chosen message id to its message. It replaces
+        any write that is still queued for that id."""
         if (pending := context.fresh_ids.get(message_id)) is not None:
             _remove_last(self.message_ids, (context.ordinal, message_id, pending))
         context.fresh_ids[message_id] = row
         self.message_ids.append((context.ordinal, message_id, row))
 
     def trim(self, gone: dict[int, list[tuple[int, int]]]) -> None:
-        """Delete the local copies of archived messages, whether stored or pending. `gone` maps
-        context numbers to seq ranges."""
+        """Queue the deletion of messages that the node no longer needs because the archive has
+        them. `gone` maps each context's database key to the seq ranges to delete."""
         # Every trim starts at the first message, so a later one can replace an earlier one.
         # Messages that returned in between are still pending, and are filtered below.
         self.trimmed.update(gone)
@@ -204,7 +234,8 @@ class Changes:
             (self.never_stored if is_gone else self.messages).append(row)
 
     def purge(self, context: Context) -> None:
-        """Drop the pending rows of the context and delete its stored ones."""
+        """Queue the permanent deletion of a context from the database, and discard the writes that
+        were still queued for it."""
         ordinal = context.ordinal
         self.contexts.pop(context.id, None)
         self.keys_below.pop(ordinal, None)

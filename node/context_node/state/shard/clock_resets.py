@@ -1,7 +1,7 @@
-"""Repairs the timestamps that a wrong clock has left in the future.
+"""Repairs timestamps that lie in the future because a node's clock once ran ahead.
 
-A machine cannot tell whether its clock was ahead then or is behind now, so an administrator must
-request the reset. The times of messages and of a context's creation do not change.
+An administrator must request the repair, since a node cannot tell whether its clock was ahead then
+or is behind now. The creation times of messages and contexts are never changed.
 """
 
 from typing import Final
@@ -12,7 +12,8 @@ from context_node.state.shard.compactor_runs import HOUR_MS
 from context_node.state.shard.context import ContextMeta
 
 SKEW_MS: Final = 30_000
-"""The difference between two clocks above which the cause is clock skew, not network delay."""
+"""How far a timestamp may lie in the future before we conclude that a clock was wrong. Smaller
+differences are tolerated, because network delay can explain them."""
 
 
 def is_ahead(meta: ContextMeta, now_ms: int) -> bool:

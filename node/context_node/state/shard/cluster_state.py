@@ -1,12 +1,16 @@
-"""The cluster-wide state, which a Raft group of its own replicates: the nodes, the replication
-factor and the last backup. It also has `level`, the protocol version in use, and `epoch`, a fencing
-token that locks out a superseded operator.
+"""The state that belongs to the whole cluster, such as its nodes, its replication factor and its
+last backup.
 
-Which node holds which shard is recorded only in each shard's Raft configuration.
+A dedicated Raft group replicates this state. Which nodes hold a shard is not part of it: only that
+shard's own Raft configuration records that.
 
-Invariants: a node's number is never given to another data directory, so a replica id cannot return
-on another disk; a removed node's directory cannot join again; `epoch` and `level` never decrease;
-every member supports `level`.
+These rules always hold:
+
+- A node's number stays tied to one data directory, so a Raft replica cannot reappear with a
+  different disk.
+- The data directory of a removed node cannot join again.
+- Every node supports the protocol version in use (`level`), which never decreases.
+- The fencing token that locks out a superseded operator (`epoch`) never decreases.
 """
 
 import msgspec
@@ -23,34 +27,37 @@ FACTOR_MAX = 9
 
 
 class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A node, present or removed."""
+    """What the cluster knows about one of its current or former nodes."""
 
     number: int
     """The node's number in the cluster. Numbers start at 1 and are never reused."""
     store: str
-    """The UUID of its data directory."""
+    """The UUID of the node's data directory."""
     name: str
     peer: str
-    """`host:port` for other nodes."""
+    """The `host:port` at which other nodes reach this node."""
     client: str
-    """The URL for clients; may be empty."""
+    """The URL at which clients reach this node. It may be empty."""
     zone: str
     registered_at_ms: int
     revision: int
-    """The newest revision of the state machine that the node understands."""
+    """The newest version of the Raft command set that the node's software supports."""
     cordoned: bool = False
-    """The node gets no new replicas."""
+    """Whether the node is barred from receiving new replicas."""
     draining: bool = False
-    """All replicas are to leave the node."""
+    """Whether all of the node's replicas should be moved to other nodes."""
     removed: bool = False
     machine: str = ""
     """The name of the machine on which the node last ran, or empty if unknown."""
 
 
 class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-register/1"):
-    """Add a node to the cluster, or update its details. The node is identified by `store`, the UUID
-    of its data directory, and the result is its permanent number. A node that is too old for the
-    cluster's feature level is refused."""
+    """A command that adds a node to the cluster or updates its details, and returns the node's
+    permanent number.
+
+    The node is identified by `store`, the UUID of its data directory. It is refused if its software
+    is too old for the cluster.
+    """
 
     at_ms: int
     store: str
@@ -75,8 +82,8 @@ class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
 
 
 class SetReplication(msgspec.Struct, frozen=True, array_like=True, tag="replication-set/1"):
-    """Set the number of voters per shard: odd, from 1 to 9. With too few nodes a shard has
-    fewer."""
+    """A command that sets how many voting replicas each shard should have. `factor` must be an odd
+    number from 1 to 9. Shards get fewer replicas while the cluster has too few nodes."""
 
     at_ms: int
     epoch: int
@@ -84,8 +91,8 @@ class SetReplication(msgspec.Struct, frozen=True, array_like=True, tag="replicat
 
 
 class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/1"):
-    """Raise the cluster's feature level, which enables newer commands. Refused if any node is too
-    old for them."""
+    """A command that lets the cluster use a newer version (`level`) of the Raft command set after
+    an upgrade. It is refused if any node does not support that version yet."""
 
     at_ms: int
     epoch: int
@@ -105,7 +112,7 @@ class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-adva
 
 
 class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A complete backup."""
+    """The name, times and size of a backup that finished successfully."""
 
     name: str
     started_at_ms: int
@@ -116,7 +123,8 @@ class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NoteBackup(msgspec.Struct, frozen=True, array_like=True, tag="backup-note/1"):
-    """Record a complete backup, unless one that began later is recorded."""
+    """A command that records a finished backup as the cluster's latest. It is ignored if a more
+    recent backup is already recorded."""
 
     at_ms: int
     backup: BackupRecord
@@ -140,11 +148,12 @@ class ClusterState(msgspec.Struct, array_like=True):
 
     @property
     def members(self) -> list[NodeRecord]:
-        """The nodes that were not removed, by number."""
+        """The cluster's current nodes, sorted by node number. Removed nodes are left out."""
         return [node for node in self.nodes.values() if not node.removed]
 
     def apply(self, command: ClusterCommand) -> CommandResult:
-        """Apply a command. Raises `ApiError`."""
+        """Apply a Raft command that changes the cluster's nodes or settings. Raises `ApiError` if
+        the command is refused."""
         match command:
             case RegisterNode():
                 return self._register(command)
@@ -256,6 +265,7 @@ class ClusterState(msgspec.Struct, array_like=True):
         self.level = command.level
 
     def _check_epoch(self, epoch: int) -> None:
+        # A command with epoch 0 does not take part in fencing.
         if epoch and epoch < self.epoch:
             raise Unprocessable(
                 f"A newer administrator (epoch {self.epoch}) has taken over from epoch {epoch}.",
@@ -270,7 +280,7 @@ class ClusterState(msgspec.Struct, array_like=True):
 
     @staticmethod
     def decode(data: bytes) -> "ClusterState":
-        """The inverse of `encode`."""
+        """Decode the cluster's state from its stored bytes. Empty bytes give the initial state."""
         return msgspec.msgpack.decode(data, type=ClusterState) if data else ClusterState()
 
 

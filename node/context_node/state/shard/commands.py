@@ -1,13 +1,14 @@
-"""The commands in the Raft log: frozen, versioned values, encoded as MessagePack.
+"""The commands in the Raft log. They are immutable, and are encoded as MessagePack with a versioned
+tag such as "append/1".
 
-A command carries everything that does not follow from the log: times, token counts, digests,
-defaults and limits come from the proposer. So every replica has the same result (W5). The tag of a
-type contains its revision.
+Every replica must get the same result from a command (promise W5 in docs/promises.md). So the
+leader puts into it everything that could differ between nodes: times, token counts, hashes,
+defaults and limits.
 
-Nodes of two releases must apply the same log alike. So a change of what an existing command does
-depends on its `Rules.compaction_revision`, and a new type of command gets a row in `SINCE`. Leaders
-propose neither above the cluster's feature level, so a node can be downgraded until that level is
-raised. CONTRIBUTING.md has the steps.
+That must also hold during an upgrade, when nodes run different releases. Make any change to an
+existing command's effect conditional on `Rules.compaction_revision`, and list any new command type
+in `SINCE`. Leaders use these additions only after the cluster's protocol version (its feature
+level) has been raised. Until then, a node can still be downgraded. CONTRIBUTING.md has the steps.
 """
 
 from collections.abc import Mapping, Sequence
@@ -45,7 +46,7 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     all replicas use the same values."""
 
     window_items_max: int = 10_000
-    """Maximum number of items in a window."""
+    """The maximum number of entries, such as messages and summaries, in a window."""
     keys_max: int = 4_096
     """Maximum number of idempotency keys per context."""
     keys_ttl_ms: int = 86_400_000
@@ -69,13 +70,15 @@ class KeyUse(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 def key_use(key: str | None, content: bytes) -> KeyUse | None:
-    """An idempotency key with the digest of the request's content. The digest is short: it only has
-    to reveal a client that uses a key for two requests by mistake."""
+    """Pair an idempotency key with a hash of the request's `content`, or return None if there is no
+    key."""
+    # A short hash is enough. It only has to catch a client that reuses a key by mistake.
     return None if key is None else KeyUse(key, blake2b(content, digest_size=8).digest())
 
 
 class Defaults(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The configuration of a new context where neither its request nor its policy sets a value."""
+    """The fallback settings for a new context. Each applies only if neither the request nor the
+    policy sets a value."""
 
     token_budget: int = 8_192
     trigger_ratio: float | None = None
@@ -89,11 +92,12 @@ class Defaults(msgspec.Struct, frozen=True, gc=False, array_like=True):
     opening_tokens: int = 0
     """The tokens that the model's chat template adds to every prompt."""
     token_limit: int = 0
-    """The largest window that `model` takes; 0 if that is unknown."""
+    """The maximum number of input tokens that the model accepts, or 0 if unknown."""
 
 
 class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
-    """The policy of a context: a strategy with its config (JSON bytes), or the name of a policy."""
+    """Says which policy a context uses. It either refers to a named policy (`ref`), or defines one
+    inline with a `strategy` and its JSON `config`."""
 
     strategy: str | None = None
     config: bytes = b"{}"
@@ -102,134 +106,173 @@ class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What the leader saw of a context when it prepared a command. The command is stale if the
-    context differs in a field that is not None; see `apply.checks`."""
+    """The state of a context that a command assumes, for optimistic concurrency control.
+
+    A context can change between the leader preparing a command and the replicas applying it. The
+    command is then refused as stale if any of these fields no longer matches. Fields that are None
+    are not compared.
+    """
 
     tokenizer: str
     model: str
     erasures: int | None = None
-    """The number of message erasures in the context."""
+    """How many message erasures the context had seen when the leader prepared the command. The
+    command is refused if there has been another since."""
     epoch: tuple[int, int] | None = None
-    """The context's (creation number, version of the last change to its window other than an
-    append). It differs if the context was recreated or compacted after the leader prepared the
-    command."""
+    """Detects that the context was recreated, or its window compacted or edited, after the leader
+    prepared the command. It is a pair: the number that the context got at its creation, and the
+    version of the last such change to its window."""
     version: int | None = None
     trimmed_seq: int | None = None
-    """The seq up to which the nodes had deleted their copies of archived messages when the command
-    was prepared. If more have been deleted since, the command is refused, because it may need
-    them."""
+    """The seq up to which messages had been moved from the nodes' disks to the archive when the
+    leader prepared the command. The command is refused if more have moved since, because it may
+    need to read them."""
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New token counts for each part of one message or summary in a window, as after a change of
-    model. Parts that the window omits are counted too. `kind` and `seq` identify the item;
-    summaries with the same seq are matched in order."""
+    """New token counts for one message or summary in a window, needed when a context changes
+    models.
+
+    `kind` and `seq` say which message or summary is meant. Several summaries with the same seq are
+    matched in order. `counts` has a number for each content part (text, tool call and so on), even
+    for parts that the window leaves out.
+    """
 
     kind: int
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """For each part of the message, its token count at each of the lengths to which compaction may
-    truncate it."""
+    """Precomputed token counts for truncated forms of the message. Compaction can truncate a
+    content part, such as a long tool result, to one of several fixed lengths. There is one tuple
+    per part, with one count per length."""
     bare_tokens: tuple[int, ...] = ()
-    """For each part, its token count without media. Empty if no part has media."""
+    """How many tokens each content part of the message would take with its images and other media
+    removed. Empty if the message has no media."""
 
 
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A message as the database stores it: its JSON `body`, and `info`, which encodes its role,
-    parts and token counts. Commands use this type to put old messages back into a window."""
+    """An old message that a command carries in order to put it back into a window.
+
+    `body` is the message's JSON. `info` is the binary description that the database stores next to
+    it, with its role and token counts.
+    """
 
     seq: int
     body: bytes
     info: bytes
     skipped: tuple[int, ...] = ()
-    """The positions of the parts to leave out when the message returns to the window."""
+    """The indexes of the message's content parts (text, tool calls and so on) to leave out when
+    this old message is put back into the window."""
     recount: Recount | None = None
-    """Token counts for the context's current model, if `info` was counted for another model."""
+    """The message's token counts for the context's current model. Set only if its stored counts
+    were made for a different model."""
 
 
 class FoundCall(msgspec.Struct, frozen=True, array_like=True):
-    """A tool call that has left the window, looked up in the history because its result has
-    arrived. `unit` has the messages to bring back, in window order, and is empty if the call was
-    not found."""
+    """An old tool call that must be put back into the window, because its result arrived after the
+    call had been evicted.
+
+    `unit` holds the message with the call and the messages that belong with it, in window order. It
+    is empty if the leader did not find the call in the chat's history.
+    """
 
     call_id: str
     unit: tuple[StoredMessage, ...] = ()
 
 
 class NewHead(msgspec.Struct, frozen=True, array_like=True):
-    """The target of a switch between a chat's branches: the `seq` of the message at which the chat
-    will end, and the window that the leader has built for that branch."""
+    """Describes the branch that a chat is switching to, as when a user returns to an earlier
+    variant of an answer.
+
+    `seq` is the last message of that branch. The other fields describe the window that the leader
+    has built for it.
+    """
 
     seq: int
     extents: list[Extent] | None = None
-    """The contents of the target branch's window, as ranges of messages, summaries and other items.
-    None if the leader saw that branch already active, and so built no window."""
+    """The layout of the window after a chat switches branches: the ranges of messages and the
+    summaries that it consists of. None if the requested branch was already active, so that no new
+    window was built."""
     messages: tuple[StoredMessage, ...] = ()
-    """The messages of the new window that cannot be taken unchanged from the current window."""
+    """The messages that must be added to the window when a chat switches branches. Those that can
+    be reused from the current window are not included."""
     prompt_seq: int = 0
-    """The seq of the last message of the system prompt on the target branch, or 0 if it has
-    none."""
+    """The seq at which the system prompt ends on the branch that the chat is switching to, or 0 if
+    that branch has no system prompt."""
     base_version: int = 0
-    """The version of the earlier snapshot of the window from which the leader built the target
-    branch's window, or 0 if it used none."""
+    """When a chat switches branches, the leader may build the new window from a saved snapshot of
+    an earlier one. This is that snapshot's version, or 0 if none was used."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """The seq from which the new window differs from the earlier snapshot that it was built from,
-    or None. The model's reasoning in messages from there on may no longer be valid."""
+    """When a chat switches branches, its new window is built from a saved earlier window. This is
+    the first seq at which the two differ, or None. Reasoning that the model wrote from there on may
+    no longer be valid."""
     trimmed_for: Limits | None = None
-    """The budget and settings under which content was last removed from this window, or None if
-    nothing was. They show whether a later budget could bring content back."""
+    """The token budget and other limits that last forced content out of the new branch's window, or
+    None if everything fit. They are used later to tell whether a larger budget could bring messages
+    back."""
     evicted: tuple[Range, ...] = ()
-    """The messages that were removed from the branch's past window to fit the current settings."""
+    """When a chat switches back to a branch, that branch's old window may no longer fit the current
+    settings. These are the seq ranges that were removed to make it fit."""
     skipped: tuple[Range, ...] = ()
-    """The seq ranges that the policy removed from the new window on purpose, rather than for lack
-    of room. These messages are not sent to the summarizer."""
+    """The seq ranges that the policy deliberately left out of the window built for a branch switch.
+    Unlike messages that merely did not fit, they will not be summarized."""
     too_old: tuple[Range, ...] = ()
-    """The seq ranges of old messages that the leader did not even read for the new window, because
-    newer ones fill it. A client that asks why they are missing is told that they were evicted."""
+    """The seq ranges that were too old to be considered for the window built for a branch switch,
+    because newer messages already filled it. The API reports them as evicted."""
     hidden: tuple[Range, ...] = ()
-    """The seq ranges that the new window lacks because a user hid them from the model. They are
-    recorded so that a client can still learn that reason after the messages are unhidden."""
+    """The seq ranges left out of the window built for a branch switch because a user had hidden
+    them from the model. They are saved so that the API can explain the gap even after they are
+    unhidden."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
-    """Accompanies an append for which the user's other chats were searched for relevant messages:
-    which chats (`scope`), when, and the facts remembered about the user."""
+    """Extra data for an append that uses memory across a user's chats. It says which other chats
+    were searched for relevant messages and when, and carries the facts remembered about the
+    user."""
 
     scope: RecallScope
     searched_index: int
-    """The shard's applied log index when the search of the user's other chats began. The results
-    are refused if text in those chats has been erased or hidden since."""
+    """Before an append, the leader may search the user's other chats for text to quote. This is the
+    Raft log index at which it began to search. If text in those chats was erased or hidden after
+    this index, the append is refused as stale, so that it cannot quote that text."""
     profile: tuple[Quote, ...] | None = None
-    """The remembered facts about the user, or None if they were not read."""
+    """The facts remembered about the user across chats, to be shown to the model in the window.
+    None if the leader did not look them up for this append."""
     profile_frame_tokens: int = 0
 
 
 class Candidates(msgspec.Struct, frozen=True, array_like=True):
-    """The earlier messages that the leader's search found for a new user message. Recall chooses
-    which of them to quote in the window."""
+    """Older messages that may help the model answer a new user message.
+
+    The leader finds them by searching, and sends them with the append command. When the command is
+    applied, the best of them may be quoted in the window.
+    """
 
     skipped: Skipped | None = None
-    """The reason to give the client if the search found no older message to quote, such as
-    `timeout`."""
+    """An append can search for older messages to quote in the window. If that search produced
+    nothing, this is the reason reported to the client, such as `timeout`."""
     quotes: tuple[Quote, ...] = ()
-    """The matching messages, best first. Messages in the window are included, because the append
-    may evict them."""
+    """The older messages that are relevant to the user message being appended, best match first.
+    Messages that are still in the window are listed too, because the append may evict them."""
     incarnation: int = 0
     tokens_max: int = 0
     frame_tokens: int = 0
-    """The tokens of the fixed text around the recalled quotes."""
+    """When older messages are quoted in a window, they are wrapped in a fixed explanatory text.
+    This is the token count of that text."""
     ratio: float = 0
-    """Messages are recalled only if the best score outside the window exceeds the best score inside
-    by this factor. 0 always recalls."""
+    """The threshold for quoting old messages that a search found for a new question. The best match
+    outside the window must outscore the best match already inside it by this factor. 0 turns the
+    check off."""
     other_score: float = 0
-    """The highest search score among the messages that are already in the window and not listed in
-    `quotes`. An older message must beat it to be worth quoting."""
+    """A baseline for deciding whether old messages are relevant enough to quote in the window. It
+    is the best search score among the messages already in the window, not counting those that are
+    candidates for quoting themselves."""
     embeddings: Coverage = "off"
     shared: Shared | None = None
     is_partial: bool = False
-    """Whether some of the user's other contexts could not be searched."""
+    """Whether these search results are incomplete because some of the user's other chats could not
+    be searched."""
 
 
 class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -237,14 +280,17 @@ class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     context_id: str
     at_ms: int
-    """The proposer's time, in Unix milliseconds."""
+    """The time on the node that proposed the command, in Unix milliseconds."""
     rules: Rules
 
 
 class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
-    """Switch a chat to the branch that ends at `head`, such as an earlier variant of a regenerated
-    answer. If `hiding` is set, the branch stays the same, and the command changes which messages
-    are hidden from the model."""
+    """A command that switches a chat to another branch, such as an earlier variant of a regenerated
+    answer.
+
+    It is also used to hide messages from the model or to unhide them. In that case `hiding` is set,
+    and the branch stays the same.
+    """
 
     head: NewHead
     if_version: int | None = None
@@ -255,9 +301,12 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
 
 
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
-    """Append messages to a context. If the context is missing and `create` is set, it is created
-    with those default settings. If the messages have results for evicted tool calls, `found` has
-    these calls, to put back into the window."""
+    """A command that appends messages to a context.
+
+    If the context does not exist and `create` is set, it is created with the settings in `create`.
+    A new message may be the result of a tool call that has already left the window. `found` carries
+    such calls, so that they can be put back.
+    """
 
     messages: tuple[PreparedMessage, ...]
     batch: bool = False
@@ -267,40 +316,47 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     key: KeyUse | None = None
     found: tuple[FoundCall, ...] = ()
     parent: NewHead | None = None
-    """The parent of the first new message, if the request names one."""
+    """The earlier message after which to append, as when a user edits a question and the chat
+    branches. None appends at the chat's current end."""
     recall: Candidates | None = None
     basis: Basis | None = None
     extra_tokens: int | None = None
-    """How many more input tokens the provider counted than we did, according to the last message's
-    usage."""
+    """The provider's count of input tokens minus our own, taken from the usage reported with the
+    last appended message. It is used to correct our future counts."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
 
 
 class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
-    """Update a streaming message by sending only the changed bytes. It applies only if the message
-    was last saved at `base_version`."""
+    """A command that updates a streaming message, and carries only the bytes that changed.
+    `base_version` is the context's version at the message's previous save. The command is refused
+    if the message has been saved again since."""
 
     incarnation: int
     base_version: int
     message: PreparedMessage
-    """The updated message's id, role and token counts. Its content is left out, and is rebuilt from
-    the edits in `fields`."""
+    """The id, role and token counts of the streaming message after this update. The content is left
+    out, because each replica rebuilds it by patching its stored copy."""
     fields: tuple[Splice, ...]
-    """The edits that build the message's new JSON fields from its stored body."""
+    """The byte-level edits that turn the stored JSON of a streaming message into its updated JSON
+    fields."""
     delta_digest: bytes
     """The hash of the request, used to recognise a retry."""
     has_cut_bounds: bool = False
-    """Whether the message has only upper bounds for the tokens that it would take if compaction
-    truncated it. `CountCuts` supplies the exact numbers later."""
+    """Whether the token counts for truncated forms of the streaming message are only upper bounds.
+    Compaction uses those counts when it shortens a long message. A later `CountCuts` command
+    supplies the exact values."""
     found: tuple[FoundCall, ...] = ()
     basis: Basis | None = None
 
 
 class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """Store exactly how many tokens a streaming message would take if compaction truncated it,
-    where saves of partial text had left only upper bounds. It applies only if the message was last
-    saved at `base_version`."""
+    """A command that replaces a streaming message's estimated token counts with exact ones.
+
+    Compaction needs to know how many tokens a long message would take if truncated. A save that
+    sends only the new text may store just upper bounds for those numbers. The command is refused if
+    the message was saved again after the context's version `base_version`.
+    """
 
     incarnation: int
     base_version: int
@@ -308,9 +364,12 @@ class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
 
 
 class PutConfig(ContextWrite, frozen=True, tag="put/1"):
-    """Create a context or change its configuration; None keeps a value. `recounts` holds the new
-    token counts if the window is counted again. With `sets_model`, the context gets the model of
-    `defaults`."""
+    """A command that creates a context or changes its settings. A field that is None leaves its
+    setting unchanged.
+
+    If `sets_model` is true, the context switches to the model named in `defaults`. If the change
+    alters how tokens are counted, `recounts` holds the new counts for the window.
+    """
 
     defaults: Defaults
     token_budget: int | None = None
@@ -327,32 +386,35 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """Default values for the context's metadata, as a JSON object. Each field is added only if it
     is missing."""
     retention: str | None = None
-    """How long the context is kept without a write. An empty string removes the setting."""
+    """How long the context may go without a write before it is deleted, such as "30d". An empty
+    string removes the setting, and None leaves it unchanged."""
     basis: Basis | None = None
     head: NewHead | None = None
-    """A window built and counted for the new settings, or None if the current window can stay."""
+    """A replacement window that the leader has built to suit the context's new settings, or None if
+    the current window can stay."""
     is_override: bool = False
-    """Whether the settings apply to one API call only. They temporarily override the context's own
-    settings."""
+    """Whether these settings are temporary ones that a client sent with an append or a read. The
+    context's permanent settings are then kept aside, to be restored later."""
     settings_hash: str = ""
     """The client's hash of these settings, which later calls may send instead of the settings."""
     may_create: bool = True
-    """Whether a missing context is created, and a deleted one restored."""
+    """Whether the command may create the context if it does not exist, or reactivate it if it was
+    soft-deleted."""
     sets_window: bool = True
-    """Whether the request has a setting that affects the window, such as the budget, and not just
-    metadata or retention. Such a PUT also ends any temporary settings that an earlier append or
-    read had sent."""
+    """Whether the request sets anything that affects the window, such as the token budget. It is
+    false if only metadata or retention is set. If true, the command also cancels any temporary
+    override of the context's settings."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
-    """RFC 7396 merge patch (JSON bytes) of the metadata."""
+    """A command that updates a context's metadata with a JSON merge patch (RFC 7396)."""
 
     patch: bytes
     key: KeyUse | None = None
 
 
 class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
-    """RFC 7396 merge patch (JSON bytes) of the metadata of message `seq`."""
+    """A command that updates the metadata of message `seq` with a JSON merge patch (RFC 7396)."""
 
     incarnation: int
     seq: int
@@ -372,30 +434,38 @@ class ReportUsage(ContextWrite, frozen=True, tag="usage/1"):
 
 
 class Tombstone(ContextWrite, frozen=True, tag="tombstone/1"):
-    """Mark a context deleted: readable, but closed to writes."""
+    """A command that soft-deletes a context. The context can still be read, but no longer written
+    to."""
 
 
 class Purge(ContextWrite, frozen=True, tag="purge/1"):
-    """Erase a context permanently. If `incarnation` is given, a newer context with the same id is
-    treated as not found."""
+    """A command that erases a context permanently.
+
+    Context ids can be reused, so each new context also gets a unique number, its `incarnation`. If
+    that field is set and does not match, the command fails with "not found".
+    """
 
     actor: Actor = Actor()
     incarnation: int | None = None
     if_expired: bool = False
-    """Whether to purge the context only if its retention has ended by `at_ms`."""
+    """Whether to erase the context only if its retention period has run out at the time of the
+    command."""
     is_archived: bool = False
     """Whether the archive may have a copy of the context. If so, the shard keeps the context on a
     list of pending erasures until that copy is deleted too."""
 
 
 class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
-    """Reset a context's future timestamps to the shard's current time; see `clock_resets`."""
+    """A command that sets a context's timestamps back to the present if a wrong clock has left them
+    in the future."""
 
 
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
-    """Erase a message's content, leaving an empty placeholder. Summaries that include the message
-    are removed too, and `archived` has messages from the archive that may take their place in the
-    window."""
+    """A command that erases a message's content and leaves an empty placeholder.
+
+    Any summary of the message is removed too, so the other summarized messages may return to the
+    window. `archived` carries those that are no longer on the nodes' disks.
+    """
 
     incarnation: int
     seq: int
@@ -403,18 +473,25 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     actor: Actor = Actor()
     basis: Basis | None = None
     recounts: tuple[Recount, ...] = ()
-    """Token counts for the items that return to the window, if the context's model has changed."""
+    """Erasing a message also removes any summary of it, so the other summarized messages return to
+    the window. These are their new token counts, which are needed only if the context has changed
+    models since they were stored."""
     first_version: int = 0
-    """An erasure also cleans the snapshots of earlier windows, which may take several commands.
-    This is the version of the first snapshot that this command cleans."""
+    """Erasing a message also removes its traces from saved snapshots of the window, which can take
+    several commands. This is the version of the first snapshot that this command handles."""
     last_version: int | None = None
-    """If set, this command only removes the message's traces from the snapshots of earlier windows
-    up to this version. A later command cleans the rest and erases the message itself."""
+    """Set if an erasure is split over several commands, and this is not the final one. The command
+    then only removes the message's traces from saved snapshots of the window, up to this version.
+    The final command erases the message itself."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
-    """Reports that the archive has a context's messages up to `seq`, and its record at `revision`.
-    Nodes may delete their copies up to `trimmed_seq`, except for messages in the window."""
+    """Reports how much of one context has been copied to the archive.
+
+    `seq` is the newest message copied. `revision` is the context's change counter at the time its
+    settings and window were copied. Nodes may delete their own copies of the messages up to
+    `trimmed_seq`, except those in the window.
+    """
 
     context_id: str
     incarnation: int
@@ -424,7 +501,9 @@ class Archived(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NoteArchived(msgspec.Struct, frozen=True, array_like=True, tag="archived/1"):
-    """Record the archive's progress for some contexts, and which purged contexts it has erased."""
+    """A command that tells a shard's replicas what has been done in the archive. `archived` says
+    how far each context has been copied. `erased` lists the deleted contexts whose archived copies
+    are now gone too."""
 
     at_ms: int
     archived: tuple[Archived, ...] = ()
@@ -440,7 +519,8 @@ class UseArchive(msgspec.Struct, frozen=True, array_like=True, tag="archive/1"):
 
 
 class RewriteWindow(ContextWrite, frozen=True, tag="rewrite/1"):
-    """Replace a range of the window (`covers`), or all of it up to `through_seq`."""
+    """A command that replaces messages in the window with others, typically a summary. It replaces
+    either the seq range `covers`, or everything up to `through_seq`."""
 
     replacement: tuple[PreparedMessage, ...]
     covers: tuple[int, int] | None = None
@@ -452,7 +532,8 @@ class RewriteWindow(ContextWrite, frozen=True, tag="rewrite/1"):
 
 
 class RebuildWindow(ContextWrite, frozen=True, tag="rebuild/1"):
-    """Rebuild the window from `messages`, the newest part of the history up to `through_seq`."""
+    """A command that discards a context's window and builds a new one from the chat's history.
+    `messages` holds the most recent messages, ending at `through_seq`."""
 
     messages: tuple[StoredMessage, ...]
     through_seq: int
@@ -462,8 +543,11 @@ class RebuildWindow(ContextWrite, frozen=True, tag="rebuild/1"):
 
 
 class PinMessage(ContextWrite, frozen=True, tag="pin/1"):
-    """Pin or unpin a message. If it has left the window, `restored` has the message with its
-    related tool calls and results, in window order."""
+    """A command that pins a message so that it stays in the window, or unpins it.
+
+    Pinning an evicted message brings it back. `restored` then carries that message and its related
+    tool calls and results, in window order.
+    """
 
     seq: int
     pinned: bool
@@ -472,9 +556,12 @@ class PinMessage(ContextWrite, frozen=True, tag="pin/1"):
 
 
 class BeginRun(ContextWrite, frozen=True, tag="run/1"):
-    """Record that the messages in `covers` are being sent to the summarizer or webhook, which has
-    until `until_ms` to respond. Refused if another call is in progress, or the limit of `per_hour`
-    calls is reached."""
+    """A command that records the start of a call to the model or webhook that summarizes old
+    messages.
+
+    `covers` is the seq range to summarize, and `until_ms` is the deadline for the response. The
+    command is refused if the context has a call in progress, or has used up its `per_hour` calls.
+    """
 
     covers: tuple[int, int]
     until_ms: int
@@ -482,8 +569,9 @@ class BeginRun(ContextWrite, frozen=True, tag="run/1"):
 
 
 class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
-    """Record that run `number` of the summarizer or webhook has failed. The next run may begin at
-    `retry_at_ms`."""
+    """A command that records a failed call to the model or webhook that summarizes old messages.
+    `number` is the call's serial number, and `retry_at_ms` is the earliest time for another
+    attempt."""
 
     number: int
     error: str
@@ -491,15 +579,20 @@ class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
 
 
 class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
-    """Finish a fork or a restore from the archive, by creating the context from the rows that were
-    sent in `parts` parts. The leader has validated `completion`."""
+    """The last command of a fork or a restore from the archive, which makes the new context
+    visible.
+
+    Earlier commands have sent the context's rows in batches, and `parts` is the number of batches.
+    `completion` holds the remaining state, which the leader has already validated.
+    """
 
     name: str
     parts: int
     completion: Completion
     base_version: int | None = None
-    """When a context is forked, the version of the source's window snapshot from which the copy's
-    window was built. None if the context is being restored instead."""
+    """A forked context gets its first window from a saved snapshot of the original's window. This
+    is that snapshot's version. It is None if the command restores a context instead of forking
+    one."""
     key: KeyUse | None = None
     actor: Actor = Actor()
     too_old: tuple[Range, ...] = ()
@@ -508,7 +601,8 @@ class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
-    """A named policy, as it is replicated. `config` is JSON bytes."""
+    """A named policy, in the form that is stored and sent through the Raft log. `config` holds its
+    strategy's options as JSON."""
 
     name: str
     generation: int
@@ -526,20 +620,22 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     retention: str = ""
     recall: Recall | None = None
     retention_since_ms: int = 0
-    """When the policy's `retention`, or its status as the default policy, last changed. Existing
-    contexts get a grace period from then on. 0 for a policy written by release 0.2."""
+    """When the policy last changed its retention period, or its status as the default policy.
+    Contexts get a grace period from this time, so that such a change does not delete them at once.
+    It is 0 for a policy written by release 0.2."""
     default_until_ms: int = 0
-    """When `default` was last turned off; 0 if never."""
+    """When this policy last stopped being the default policy, in Unix milliseconds, or 0 if that
+    never happened."""
 
     @property
     def size_bytes(self) -> int:
-        """The size of its config, instructions and tools."""
+        """The combined size of the policy's options, system instructions and tool definitions."""
         return len(self.config) + len(self.preamble.instructions) + len(self.preamble.tools)
 
 
 class PutPolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-put/1"):
-    """Create or replace a named policy in the cluster-wide Raft group. Its generation and times are
-    set when the command is applied."""
+    """A command that creates or replaces a named policy for the whole cluster. The policy's version
+    number and timestamps are assigned when the command is applied."""
 
     at_ms: int
     record: PolicyRecord
@@ -553,9 +649,12 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):
-    """Copy a named policy into a shard, if it is newer than the shard's copy. `sizes` has the token
-    counts of its instructions and tools, by tokenizer. If the shard already has this version of the
-    policy, only missing counts are added."""
+    """A command that updates a shard's local copy of a cluster-wide named policy. It never replaces
+    a newer version.
+
+    `sizes` maps each tokenizer to the token counts of the policy's instructions and tools. If the
+    shard's copy is already up to date, the command only adds the counts that it lacks.
+    """
 
     at_ms: int
     record: PolicyRecord
@@ -563,8 +662,8 @@ class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/
 
 
 class RestorePolicies(msgspec.Struct, frozen=True, array_like=True, tag="backup-policies/1"):
-    """Add one batch of a backup's policies to the cluster. It is ignored once that backup's last
-    batch has been applied."""
+    """A command that imports a batch of named policies from a backup. If that backup's policies
+    have already been imported in full, it does nothing."""
 
     at_ms: int
     backup: str
@@ -573,40 +672,46 @@ class RestorePolicies(msgspec.Struct, frozen=True, array_like=True, tag="backup-
 
 
 class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
-    """Make every replica hash its state directly after this entry and keep the digest under `mark`.
-    The state does not change."""
+    """A command that makes every replica hash its state at the same point in the Raft log, to check
+    that they agree. `mark` is a label by which the hashes are fetched afterwards. The state does
+    not change."""
 
     at_ms: int
     mark: str
 
 
 class ShareContext(ContextWrite, frozen=True, tag="share/1"):
-    """Mark a context before other contexts quote it, so that a later erasure removes those
-    quotes."""
+    """A command that flags a context before its messages are quoted in the same user's other chats.
+    If something in a flagged context is later erased, those chats are cleaned too."""
 
     scope: RecallScope
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """The first step of removing erased or hidden text from a user's other chats. Searches of the
-    chats in `scopes` that began before this log entry are invalidated, so that they cannot quote
-    the text again."""
+    """A command that starts removing erased or hidden text from the other chats that quote it.
+
+    `scopes` selects those chats. Searches among them that are still in progress are invalidated, so
+    that their results cannot bring the text back.
+    """
 
     at_ms: int
     scopes: tuple[RecallScope, ...]
 
 
 class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
-    """Remove from a context's window all quotes from the chats whose ids are in `sources`, for
-    example after an erasure there."""
+    """A command that removes the text that a context's window has quoted from certain other chats,
+    for example because the original was erased. `sources` has the ids of those chats."""
 
     sources: tuple[str, ...]
 
 
 class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
-    """Stop the user's other chats from quoting this context's messages up to `through_seq`, because
-    they may mention a fact that was to be forgotten. If messages have arrived after `last_seq`, the
-    newest that the leader saw, all messages so far are excluded."""
+    """A command that stops a user's other chats from quoting this context's messages up to
+    `through_seq`. It is used when those messages may mention a fact that should be forgotten.
+
+    `last_seq` is the newest message that the leader had seen. If more have arrived since, the ban
+    covers all messages so far.
+    """
 
     through_seq: int
     last_seq: int
@@ -662,8 +767,9 @@ PreparedCommand = (
 )
 """The commands that are refused if their context has changed since the leader prepared them."""
 KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
-"""The commands that fail on a deleted context, unless they are retries with a known idempotency
-key."""
+"""The command types that share the same checks before they are applied. A retry with a known
+idempotency key gets its original result. Otherwise, the command fails if its context has been
+deleted."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
     ContextCommand
@@ -692,9 +798,12 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""The commands that contain a struct which has gained fields since release 0.2. Each maps to the
-name of the field with that struct, and to an encoder that omits unused new fields, so that the
-bytes stay as in 0.2."""
+"""Special encoders that keep commands byte-compatible with release 0.2.
+
+Some commands contain a struct that has gained fields since then. This maps each such command type
+to (the attribute that holds the struct, an encoder that omits the new fields while they are
+unused).
+"""
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
@@ -718,22 +827,24 @@ _APPEND_TAG = _encode(AppendMessages.__struct_config__.tag)
 
 
 def decode_command(data: bytes) -> Command:
-    """The command in an entry. Raises `msgspec.DecodeError` if the bytes are damaged or from a
-    newer revision."""
+    """Decode the command in a Raft log entry. Raises `msgspec.DecodeError` if the bytes are
+    damaged, or use a format that only a newer release knows."""
     return _decoder.decode(data)
 
 
 NEWEST: Final = 3
-"""The newest version of the log's command set that this release understands. A new cluster starts
-with it as its feature level."""
+"""The newest version of the Raft command set that this release supports. A newly created cluster
+uses it from the start."""
 
 SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
-"""Maps each command type that was added after revision 1 to the revision that introduced it."""
+"""Maps a command type to the version of the Raft command set that introduced it. Types that are not
+listed have existed since version 1."""
 
 
 class OlderRevision(Exception):
-    """The Raft log has a command from a release so old that this one cannot apply it in the same
-    way. Applying it differently could lose an acknowledged write (H1)."""
+    """Raised for a command in the Raft log that was written by a release too old for this one to
+    reproduce its effect. Applying it differently could lose an acknowledged write (promise H1 in
+    docs/promises.md)."""
 
 
 class NewerRevision(Exception):
@@ -760,8 +871,12 @@ def check_rules(command: Command) -> None:
 
 
 def returning(command: Command) -> Sequence[StoredMessage]:
-    """Return the old messages that a command puts back into a window, as for a switch of branch. In
-    a large command their bodies may be empty, and must be read from the database."""
+    """Return the old messages that a command puts back into a window, for example when the chat
+    switches branches.
+
+    A large command may leave the messages' bodies empty, in which case the caller must read them
+    from the database.
+    """
     if type(command) is AppendMessages:
         return () if command.parent is None else command.parent.messages
     if type(command) is SwitchBranch or type(command) is PutConfig:

@@ -10,27 +10,30 @@ import msgspec
 HOUR_MS = 3_600_000
 
 UNSUMMARIZED_RANGES_MAX = 256
-"""The maximum number of ranges of evicted messages that wait to be summarized. Beyond it, the
-oldest ranges are never summarized."""
+"""The limit on a context's backlog of messages that left the window before they could be
+summarized, counted in seq ranges. If the backlog grows beyond it, the oldest ranges are never
+summarized."""
 
 GIVE_UP_FAILURES = 8
-"""After this many consecutive failures, each range of evicted messages gets only one attempt at a
-summary. Otherwise a range that the endpoint always refuses would block all later summaries."""
+"""The number of consecutive failures of a context's summarizer after which it stops retrying the
+same evicted messages, and moves on. Otherwise, messages that it always rejects would block all
+later summaries."""
 
 LATE = "There was no response in time."
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
-    """A context's latest call to its summarizer or webhook, with the state for retries and rate
-    limiting. Times come from the log, not from the local clock."""
+    """A context's latest call to the model or webhook that summarizes its old messages, with
+    counters for retries and rate limiting. All times come from Raft commands, so that the replicas
+    agree on them."""
 
     number: int
     covers: tuple[int, int]
     until_ms: int
     """The time by which the summarizer or webhook must respond, or 0 once the call has ended."""
     since_ms: int
-    """When the current one-hour period for rate limiting the summarizer began. `count` is the
-    number of calls since then."""
+    """The start of the current one-hour period, in Unix milliseconds, for the hourly limit on a
+    context's calls to its summarizer."""
     count: int
     failures: int = 0
     """The number of failed calls to the summarizer or webhook since the last success."""
@@ -52,8 +55,9 @@ def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
 
 
 def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) -> Run:
-    """Return the state of a new compaction run for the messages in `covers`. An unfinished previous
-    `run` counts as a failure."""
+    """Return the state of a new call to the summarizer, for the seq range `covers` and with the
+    deadline `until_ms`. `run` is the context's previous call, which is counted as a failure if it
+    never finished."""
     if run is None:
         return Run(1, covers, until_ms, now_ms, 1)
     if run.until_ms:
@@ -70,16 +74,20 @@ def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) 
 
 
 def failed(run: Run, error: str, retry_at_ms: int) -> Run:
-    """Return a copy of a compaction run that has ended with this error."""
+    """Return the state of a call to the summarizer after it has failed with `error`. `retry_at_ms`
+    is the earliest time for another attempt."""
     return msgspec.structs.replace(
         run, until_ms=0, failures=run.failures + 1, error=error, retry_at_ms=retry_at_ms
     )
 
 
 def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
-    """Return the state of a summarizer call after the messages in `covers` were replaced in the
-    window. If the call was for any of these messages, it is marked as ended and its failures are
-    reset."""
+    """Mark a pending call to the summarizer as successful if any of its messages have just been
+    replaced in the window.
+
+    `covers` is the seq range that was replaced. Returns the updated `run`, or the same one if it is
+    unaffected.
+    """
     if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
         return run
     return msgspec.structs.replace(run, until_ms=0, failures=0, error="", retry_at_ms=0)

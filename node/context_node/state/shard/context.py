@@ -1,7 +1,7 @@
-"""One context: its configuration, counters and window, and the record that stores them.
+"""The state of one context (its settings, counters and window), and how it is serialized.
 
-Invariants: `record()` and `read_context` are inverse; equal contexts have equal records, byte for
-byte (W5).
+`Context.record()` encodes a context, and `read_context` decodes it. Equal contexts must encode to
+identical bytes, so that all replicas store the same data (promise W5 in docs/promises.md).
 """
 
 import sys
@@ -60,10 +60,12 @@ from context_windows.window.window import Totals, UnloadedPrefix, Window
 ACTIVE, TOMBSTONED = 0, 1
 
 LONG_ITEMS, STEP_ITEMS = 1_000, 200
-"""A window with more than `LONG_ITEMS` items would block the event loop, so it is processed in a
-thread or in steps of `STEP_ITEMS`. Reading one item takes 20 to 60 microseconds."""
+"""Limits that keep long windows from blocking the event loop. A window with more than `LONG_ITEMS`
+messages and summaries is processed in a thread, or `STEP_ITEMS` at a time. Reading each takes 20 to
+60 microseconds."""
 LONG_BYTES = 4 << 20
-"""The window size above which a command is applied in a thread, even if there are few items."""
+"""If a context's window is larger than this many bytes, commands that process it are applied in a
+thread, so that they do not block the event loop."""
 
 Status = Literal["active", "tombstoned"]
 STATUSES: tuple[Status, ...] = ("active", "tombstoned")
@@ -78,7 +80,8 @@ class Sources(msgspec.Struct, frozen=True, array_like=True):
     trigger_ratio: float | None
     target_ratio: float | None
     names_policy: bool
-    """Whether the context chose a policy. If not, it follows the current default policy."""
+    """Whether a client explicitly chose a policy for the context. If not, the context uses
+    whichever policy is currently the default."""
     default_budget: int
     default_trigger: float | None
     default_target: float | None
@@ -87,8 +90,12 @@ class Sources(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
-    """A context's effective settings, combined from its requests, its policy and the defaults. A
-    compaction ratio that is None is derived later, by `resolve_ratios`."""
+    """A context's effective settings, combined from what clients have set, its policy and the
+    defaults.
+
+    If `trigger_ratio` or `target_ratio` is None, `resolve_ratios` chooses a value when one is
+    needed.
+    """
 
     token_budget: int
     trigger_ratio: float | None
@@ -97,9 +104,11 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     tokenizer: str
     model: str = ""
     has_own_budget: bool = False
-    """Whether a request or a policy set the budget. If not, it follows the model."""
+    """Whether a request or a policy set the token budget explicitly. If not, the budget is the
+    default for the context's model."""
     has_own_tokenizer: bool = False
-    """Whether a request or a policy set the tokenizer. If not, it follows the model."""
+    """Whether a request or a policy set the tokenizer explicitly. If not, the context uses its
+    model's tokenizer."""
     # The HTTP API calls the alias `model`, and the real name `model_family`.
     alias: str = ""
     """The name by which the app calls the model, such as a deployment name, if that is not the real
@@ -110,9 +119,9 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     retention: str = ""
     """Its own; see `retention.py`."""
     sources: Sources | None = None
-    """The explicit settings and defaults from which this configuration is recomputed when its
-    policy changes. None for a context created by release 0.2, whose budget and ratios do not follow
-    such changes."""
+    """The values that clients set explicitly and the fallback defaults, kept so that the context's
+    settings can be recomputed when its policy changes. It is None for contexts created by release
+    0.2, which keep their original budget and compaction ratios."""
 
     @property
     def follows_default(self) -> bool:
@@ -122,7 +131,8 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def own_budget(self) -> int | None:
-        """The budget that a request has set, if any."""
+        """The token budget that a client set explicitly for this context, or None if there is
+        none."""
         if self.sources is not None:
             return self.sources.token_budget
         return self.token_budget if self.has_own_budget else None
@@ -143,34 +153,39 @@ class Preview(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HistoryMeta(msgspec.Struct, array_like=True):
-    """Totals and other facts that are derived from a context's messages, and are copied with
-    them."""
+    """Facts about a context's message history as a whole, such as its total size and token usage.
+    They go along with the messages when the context is copied."""
 
     size_bytes: int = 0
-    """The size of all messages as JSON, including archived ones, plus the records of past windows
-    with their summaries."""
+    """The total size of the chat's history. It counts the JSON of all messages, even archived ones,
+    and the saved snapshots of earlier windows."""
     tokens: int = 0
-    """The total tokens of all messages. For a fork, the count starts at the size of its first
-    window."""
+    """The total token count of the chat's messages. A context that was forked from another counts
+    only its initial window and the messages added since."""
     usage: Sums = ()
-    """The billed token usage of the messages on all branches, by model. A fork starts at zero."""
+    """The tokens that providers have billed for this chat, totalled per model over all branches. A
+    context that was forked from another does not inherit its usage."""
     prompt_seq: int = 0
-    """The seq of the last message of the system prompt, that is, of the system messages at the
-    start of the active branch. Empty messages among them count as part of it."""
+    """The seq at which the chat's system prompt ends. The system prompt is the run of system
+    messages at the start of the active branch, including any empty messages among them."""
     recounted_seq: int = 0
     """The newest seq at the time when the context last changed its model. The stored token counts
     of messages up to this seq are for an earlier model, so they must be recounted if they return to
     the window."""
     grown_seq: int = 0
-    """The newest message that was updated after it was appended, as a streaming answer is."""
+    """The seq of the newest message that has been updated since it was appended, such as a streamed
+    answer. It is 0 if there is none."""
     overlapped_seq: int = 0
-    """The newest message that was updated when it was no longer at the end of the window."""
+    """The seq of the newest message that went on streaming when it was no longer last in the
+    window, for example because the user had already written again. It is 0 if there is none."""
     questions: tuple[tuple[int, int], ...] = ()
-    """The seq of each recent user message, with the context's version when it arrived. If a user
-    writes again before the answer comes, this tells which message the answer belongs to."""
+    """A (seq, context version on arrival) pair for each recent user message. If a user sends a
+    second question before the first is answered, these are used to place the answer after the right
+    one."""
     erasures: tuple[Erasure, ...] = ()
     erased_version: int = 0
-    """The context's version after its last erasure."""
+    """The context's version just after one of its messages was last erased, or 0 if none has
+    been."""
     provider_summaries: tuple[int, ...] = ()
     """The seqs of the messages in which the model provider itself has summarized the chat so far.
     Erasing an earlier message must erase these summaries too."""
@@ -192,35 +207,40 @@ class WindowMeta(msgspec.Struct, array_like=True):
     summaries."""
 
     tokens: int = 0
-    """The tokens of the stored window."""
+    """The window's size in tokens, kept here so that it can be read without loading the window."""
     policy_generation: int = 0
     """The version of the context's named policy that was last applied to its window. If the policy
     has changed since, the window must be compacted again."""
     extras: tuple[int, int, int] = (0, 0, 0)
-    """By how many tokens the provider's count exceeded ours, in each of the last three usage
-    reports."""
+    """The provider's count of input tokens minus our own, for each of the last three model calls
+    whose usage was reported. The median is used to correct our counts."""
     run: Run | None = None
     """The state of the context's latest call to its summarizer or webhook, or None if there was
     none."""
     preamble: PreambleInfo = PreambleInfo()
-    """The hash and token counts of the instructions and tools in force, whether the context's or
-    its policy's."""
+    """The hash and token counts of the system instructions and tool definitions that are sent with
+    the window. These may come from the context or from its policy."""
     unsummarized: tuple[Range, ...] = ()
     """The ascending seq ranges of the messages that had to be evicted before the summarizer got to
     them, and still wait for a summary."""
     trimmed_for: Limits | None = None
-    """The budget and settings under which content was last removed from the window, or None if
-    nothing was. They show whether a later budget could bring content back."""
+    """The token budget and other limits that last forced content out of the window, or None if
+    everything has fit so far. They are used to tell whether a larger budget could bring messages
+    back."""
     by_hand: tuple[Range, ...] = ()
-    """The ascending ranges of messages that a client has replaced. A larger budget does not bring
-    them back."""
+    """The sorted seq ranges that a client has explicitly replaced in the window, for example with
+    its own summary. These messages stay out even if the token budget grows."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """By how much the provider's token counts differed from ours under the context's previous
-    models or prompts, as (checksum of those settings, last three differences), newest last. They
-    are reused if the context switches back."""
+    """Token count corrections saved from the models and prompts that the context used before, in
+    case it switches back.
+
+    Each entry pairs a checksum of those settings with the last three differences between the
+    provider's count and ours. The newest entry is last.
+    """
 
     def note_by_hand(self, covers: Range) -> None:
-        """Record that a client has replaced these messages in the window."""
+        """Record that a client has explicitly replaced the seq range `covers` in the window, so
+        that a larger budget will not bring those messages back."""
         ranges = merged([*self.by_hand, covers])
         # Merge the two oldest ranges instead of dropping one, so that no replaced message returns.
         if len(ranges) > REWRITTEN_MAX:
@@ -228,13 +248,18 @@ class WindowMeta(msgspec.Struct, array_like=True):
         self.by_hand = tuple(ranges)
 
     def give_up(self, first: int, last: int) -> None:
-        """Remove the messages [first, last] from those that wait to be summarized."""
+        """Take the messages with seqs `first` through `last` off the backlog of messages that wait
+        to be summarized."""
         self.unsummarized = tuple(without(self.unsummarized, [(first, last)]))
 
 
 class KeyRange(msgspec.Struct, array_like=True):
-    """Which idempotency keys of a context are valid. Keys are numbered. Those with a number below
-    `first`, or from before `since_ms`, are forgotten for good, even if the settings change."""
+    """Tracks which of a context's idempotency keys are still valid.
+
+    Each key gets a serial number, and `newest` is the last one given out. A key has expired if its
+    number is below `first`, or if it was used before `since_ms`. Raising the limits on keys later
+    does not revive it.
+    """
 
     newest: int = 0
     first: int = 1
@@ -242,18 +267,20 @@ class KeyRange(msgspec.Struct, array_like=True):
 
 
 class ArchivePosition(msgspec.Struct, array_like=True):
-    """How much of a context an archive has."""
+    """Tracks how much of a context has been copied to the Postgres archive."""
 
     epoch: int = 0
-    """Which archive this progress refers to. A shard increments its `archive_epoch` when it gets
-    another archive, which invalidates all progress recorded under a lower number."""
+    """Identifies the archive database to which the context was copied. A shard numbers its
+    archives, and counts up when it is pointed at a new one. If this is not the current number, the
+    context must be copied again."""
     seq: int = 0
-    """The archive has the messages up to here."""
+    """The seq of the newest message that has been copied to the archive."""
     revision: int = 0
     """The value of the context's change counter (`revision`) when its settings and window were last
     copied to the archive."""
     trimmed_seq: int = 0
-    """Messages up to here are only in the archive, except those in the window."""
+    """The seq up to which messages have been deleted from the nodes' disks, and exist only in the
+    archive. Messages that are in the window are exempt, and stay on disk."""
 
 
 class SideRows(msgspec.Struct, array_like=True):
@@ -262,8 +289,8 @@ class SideRows(msgspec.Struct, array_like=True):
     copied again."""
 
     preamble_revision: int = 0
-    """The revision that last changed the context's own instructions or tools, or 0 if it never had
-    any."""
+    """The value of the context's change counter (`revision`) when its system instructions or tool
+    definitions were last changed. It is 0 if none were ever set on the context itself."""
     patched_revision: int = 0
     """The value of the context's change counter (`revision`) when the metadata of any of its
     messages was last edited, or 0 if never."""
@@ -272,16 +299,13 @@ class SideRows(msgspec.Struct, array_like=True):
     file_changes: int = 0
     """The number of times that a file was added to the context or removed from it."""
     file_bytes: int = 0
-    """Size of its files, each counted once."""
+    """The total size of the files attached to the context's messages. A file that is attached
+    several times counts once."""
 
 
 class ContextMeta(msgspec.Struct, array_like=True):
-    """A context's settings and counters, which can be read without its window, as for a list of
-    contexts.
-
-    Related fields form nested structs. A fork or a restore keeps or resets each struct as a whole
-    where it can, so a new field needs no rule of its own. The structs are mutable; see `copy`.
-    """
+    """A context's settings and counters. They can be read without loading its window, which keeps
+    listing contexts cheap."""
 
     incarnation: int
     config: Config
@@ -296,11 +320,14 @@ class ContextMeta(msgspec.Struct, array_like=True):
     revision: int = 0
     last_seq: int = 0
     tree: Tree = Tree()
+    # Related fields are grouped in structs. Where it can, a fork or a restore keeps or resets a
+    # group as a whole, so that a new field needs no rule of its own. The groups are mutable; see
+    # `copy`.
     history: HistoryMeta = msgspec.field(default_factory=HistoryMeta)
     window: WindowMeta = msgspec.field(default_factory=WindowMeta)
     opened: list[OpenMessage] = []
-    """The messages that can still be updated, such as streaming answers, in order of seq. Some may
-    have timed out."""
+    """The context's unfinished messages, such as answers that are still streaming, sorted by seq. A
+    message may stay in this list for a while after it has timed out."""
     keys: KeyRange = msgspec.field(default_factory=KeyRange)
     archive: ArchivePosition = msgspec.field(default_factory=ArchivePosition)
     rows: SideRows = msgspec.field(default_factory=SideRows)
@@ -330,18 +357,21 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def head_seq(self) -> int:
-        """The last message of the active branch; 0 if it has none."""
+        """The seq of the last message on the chat's active branch, or 0 if that branch is empty."""
         return self.last_seq if self.tree.head is None else self.tree.head
 
     @property
     def branch(self) -> Branch:
-        """The active branch."""
+        """The chat's active branch: the path through its edited and regenerated messages that the
+        window follows."""
         return self.tree.branch(self.head_seq)
 
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
-        """Return the ranges of messages that a user has hidden from the model. Clearing a chat does
-        not hide its system prompt, which ends at `prompt_seq` (by default, as on the active
-        branch)."""
+        """Return the ranges of messages that a user has hidden from the model.
+
+        Clearing a chat hides everything except its system prompt. `prompt_seq` is the seq at which
+        that prompt ends, and defaults to the value for the active branch.
+        """
         history = self.history
         if history.hiding is None:
             return []
@@ -349,8 +379,12 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return history.hiding.on_branch(prompt_seq, history.provider_summaries)
 
     def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
-        """Return the messages that are not hidden from the model, on the branch that ends at
-        `head`, or by default on the active branch."""
+        """Return the messages on one branch of the chat, without those that a user has hidden from
+        the model.
+
+        The default is the active branch. For another, pass the seq of its last message as `head`,
+        and the seq at which its system prompt ends as `prompt_seq`.
+        """
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
 
@@ -377,22 +411,23 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def open_seq(self) -> int:
-        """The seq of the message that is still streaming at the very end of both the history and
-        the window, or 0 if there is none."""
+        """The seq of the chat's newest message if it is still streaming and is also last in the
+        window. Otherwise 0."""
         if not self.opened or (last := self.opened[-1]).is_late or self.tree.head is not None:
             return 0
         return last.seq if last.seq == self.last_seq else 0
 
     @property
     def seals_at_ms(self) -> int | None:
-        """When the oldest unfinished message times out and becomes final, or None if no message can
-        time out."""
+        """The time at which the oldest unfinished (streaming) message will time out and become
+        final. None if there is no such message, or if it is the chat's newest message, which never
+        times out."""
         first = self.opened[0] if self.opened else None
         return first.saved_at_ms + OPEN_MS if first and first.seq < self.last_seq else None
 
     def open_message(self, seq: int, now_ms: int = 0) -> OpenMessage | None:
-        """Return the state of message `seq` if it can still be updated at `now_ms`, or else
-        None."""
+        """Return the streaming state of message `seq`. Return None if the message is finished, or
+        has timed out by `now_ms`."""
         for each in self.opened:
             if each.seq == seq and not each.has_timed_out(self.last_seq, now_ms):
                 return each
@@ -412,15 +447,16 @@ def opening_tokens(config: Config) -> int:
 
 
 def calibration(meta: ContextMeta) -> int:
-    """Return how many more tokens the provider counts for a request than we do. This is the median
-    of its last three counts, so that one outlier has no effect, capped by `calibration_max`."""
+    """Return the correction to add to our token count of a request, so that it matches the
+    provider's count."""
     bound = calibration_max(meta)
+    # Take the median of the last three differences, so that one outlier has no effect.
     return max(-bound, min(bound, sorted(meta.window.extras)[1]))
 
 
 def calibration_max(meta: ContextMeta) -> int:
-    """Return by how many tokens our count of a window may at most be adjusted to match the
-    provider's: half of the budget that remains after the instructions, tools and chat template."""
+    """Return the largest correction that may be applied to our token count to match the provider's
+    count. It is half of the budget that is left after the instructions, tools and chat template."""
     return (
         max(
             0,
@@ -433,11 +469,15 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Record the hash and token counts of the instructions and tools that a context now uses. If
-    they have changed and the context has messages, the caller must then store a snapshot of the
-    window (`note_rewrite`)."""
+    """Update `meta` with the hash and token counts of `preamble`, the system instructions and tool
+    definitions that the context uses from now on.
+
+    If this changes them in a context that already has messages, the caller must also save a
+    snapshot of the window with `ShardState.note_rewrite`.
+    """
     old, digest = meta.window.preamble, preamble.digest()
-    # Earlier reports may contain what the preamble now adds, or the error of what it drops.
+    # The measured differences from the provider's counts may stem from instructions or tools that
+    # are now added or dropped. So move each towards zero by the change in size.
     step = abs(preamble.sizes.tokens - old.sizes.tokens)
     first, second, third = (extra - max(-step, min(step, extra)) for extra in meta.window.extras)
     meta.window.extras = first, second, third
@@ -446,8 +486,9 @@ def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
 
 
 def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recounted: bool) -> None:
-    """Put a configuration in force, with its instructions and tools. Set `is_recounted` if it
-    changes the token counts of messages."""
+    """Give a context new settings (`config`), and new system instructions and tools (`preamble`).
+    Pass `is_recounted=True` if messages have different token counts under the new settings, as
+    after a change of model."""
     window, before, extras = meta.window, _counted_with(meta), meta.window.extras
     if is_recounted:
         window.extras = (0, 0, 0)  # they belong to the old counts
@@ -476,41 +517,44 @@ def messages_budget(meta: ContextMeta) -> int:
 
 
 class WindowRecord(msgspec.Struct, array_like=True):
-    """A context's window as the database stores it.
-
-    `rewritten` lists recent edits, such as summaries and pins, as (version, from_seq, to_seq),
-    newest last, to detect conflicting writes. Edits before version `rewritten_floor` are forgotten.
-    """
+    """A context's window in the form that the database stores. It refers to the chat's messages by
+    seq instead of repeating them."""
 
     extents: list[Extent]
     stable_seq: int
     stable_count: int
     rewritten_version: int
     forced: bool
+    # Recent edits, such as summaries and pins, as (version, from_seq, to_seq), newest last. They
+    # serve to detect conflicting writes. Edits before version `rewritten_floor` are forgotten.
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """The number, tokens and size of the window's older items, which an append does not need to
-    read. Storing these totals lets a context be loaded without those items."""
+    """The count, tokens and bytes of the window's older messages and summaries. An append needs
+    only these totals, so it can run without reading those messages from disk."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
 
 
 class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What is stored for a message id, so that a retried append gets its original result: the seq,
-    version and token estimate. It is kept until the context is purged."""
+    """What the database stores for a client-chosen message id, so that a retried append gets its
+    original result. The row is kept until the context is permanently deleted."""
 
     seq: int
     version: int
     estimate: int
     digest: bytes
-    """The hash of the message, followed by those of its earlier revisions; see
-    `message_ids.with_former`."""
+    """The hash of the message's content, used to recognise a retried append. For a streamed
+    message, hashes of its earlier saves follow, so that a late retry of one of those is recognised
+    too."""
 
 
 class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A message with all that is needed to copy it elsewhere: its JSON `body`, its encoded token
-    counts and parts (`info`), and the row that detects retries if it has an id."""
+    """A self-contained copy of a message, for storing it elsewhere.
+
+    `body` is its JSON, and `info` encodes its role and token counts. If the client gave the message
+    an id, `id_row` holds the data that is needed to recognise a retried append.
+    """
 
     body: bytes
     info: bytes
@@ -518,17 +562,20 @@ class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Record(msgspec.Struct, array_like=True):
-    """A context as the database and the archive store it."""
+    """A context's settings, counters and encoded window, in the form that the database and the
+    archive store."""
 
     meta: ContextMeta
     window: msgspec.Raw
     unsealed: Sequence[CopiedMessage] = ()
-    """The first message that is still streaming, and all later messages. Set only in the archive,
-    whose table of messages takes them only once they are final."""
+    """The chat's last messages, starting at the first one that is still streaming. The archive's
+    message table accepts only final messages, so these are archived here in the meantime. On the
+    nodes, this field is empty."""
 
 
 class DecodedRecord(NamedTuple):
-    """A `Record` with its window decoded."""
+    """A stored context after decoding: its settings and counters (`meta`), and the layout of its
+    window."""
 
     meta: ContextMeta
     window: WindowRecord
@@ -543,13 +590,13 @@ MessageRow = tuple[int, bytes, bytes]
 """A message to store: its key in the database, its JSON, and its encoded role and token counts."""
 
 BodyRow = tuple[int, bytes]
-"""(seq, body as JSON) of a message. A plain tuple, as SQLite returns it."""
+"""A message as SQLite returns it: (seq, the message's JSON)."""
 
 BodyInfoRow = tuple[int, bytes, bytes]
-"""(seq, body as JSON, packed `Info`) of a message. A plain tuple, as SQLite returns it."""
+"""A message as SQLite returns it: (seq, the message's JSON, its encoded role and token counts)."""
 
 Rows = Callable[[list[Range]], Iterable[BodyInfoRow]]
-"""Reads messages by ranges of seq (inclusive, ascending)."""
+"""A function that reads one context's messages, given sorted inclusive ranges of seqs."""
 
 SEQ_BITS = 32
 SEQ_MASK = (1 << SEQ_BITS) - 1
@@ -562,19 +609,21 @@ def rowid(ordinal: int, seq: int) -> int:
 
 
 CONTEXT_BYTES = 1024
-"""The fixed overhead that each context counts towards storage limits, for its id and record."""
+"""The bytes that each context counts towards storage limits even when it is empty. They stand for
+its id, settings and counters."""
 
 HISTORY_TOKENS_MAX = 2**53 - 1
-"""The cap on a history's token total. Clients may supply any count, but the database has 64-bit
-integers."""
+"""The cap on a chat's total token count. Clients may supply arbitrarily large counts, which could
+otherwise overflow the database's 64-bit integers."""
 
 POOR_CACHE_TOKENS_MIN = 50_000
 """The input tokens that a context must have been billed before it is flagged for a low prompt cache
 hit rate. Below that, the waste is negligible."""
 
 REWRITTEN_MAX = 256
-"""How many recent edits of its window, such as summaries and pins, a context remembers in order to
-detect conflicting writes. A summary based on a version before all of them is refused."""
+"""How many recent edits of its window, such as summaries and pins, a context remembers. They are
+used to refuse a summary whose messages changed while it was being written. A summary that is too
+old to check is refused as well."""
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
@@ -616,7 +665,8 @@ class Context:
     tail: list[MessageRow] = field(default_factory=list)
     plan: Plan | None = None
     preamble: Preamble = NO_PREAMBLE
-    """The context's own instructions and tools, which are stored in a separate row."""
+    """The system instructions and tool definitions that were set on this context itself, as opposed
+    to its policy. The database stores them in a separate row."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
     """The files attached to the context's messages, by SHA-256. Their content is stored
     separately."""
@@ -636,28 +686,31 @@ class Context:
 
     @property
     def sealed_count(self) -> int:
-        """The number of items at the start of the window that stay the same when a streaming answer
-        is updated or a message is added at the end."""
+        """The number of leading window entries (messages and summaries) that stay the same when a
+        message is added at the window's end, or when a streaming answer there is updated."""
         return self.window.sealed_count(self.meta.open_seq)
 
     @property
     def tail_from(self) -> int:
-        """The seq of the first of the recent messages kept in memory, or `last_seq + 1` if there
-        are none."""
+        """A context keeps its newest messages in memory, in `tail`. This is the seq of the first of
+        them, or the next unused seq if there are none."""
         return self.meta.last_seq - len(self.tail) + 1
 
     @property
     def cold_seq(self) -> int:
-        """Messages up to here must be read from the archive."""
+        """The seq up to which the chat's history must be read from the Postgres archive, because
+        those messages have been removed from the nodes' disks."""
         return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail))
 
     def recent_row(self, seq: int) -> BodyInfoRow:
-        """Return the row of a recent message that is still in memory (`tail`)."""
+        """Return message `seq` from memory, as (seq, JSON, encoded role and token counts). It must
+        be one of the recent messages that the context keeps in `tail`."""
         return seq, *self.tail[seq - self.tail_from][1:]
 
     def seal_overdue(self, now_ms: int) -> None:
-        """Finalize the unfinished messages that have timed out, or are followed by too many
-        messages or bytes."""
+        """Mark abandoned streaming messages as final, so that they can no longer be updated. A
+        message counts as abandoned if it has timed out, or if too much has been appended after
+        it."""
         meta, first, size = self.meta, self.meta.last_seq, 0
         while first > max(meta.sealed_seq, meta.last_seq - FOLLOWERS_MAX):
             if (size := size + len(self.recent_row(first)[1])) > FOLLOWER_BYTES_MAX:
@@ -670,8 +723,8 @@ class Context:
         ]
 
     def index_terms(self) -> frozenset[int]:
-        """Return the hashes under which the context is indexed for listing. The result is
-        cached."""
+        """Return the index keys by which a filtered list of contexts finds this one. They are
+        hashes of properties such as its metadata values. The result is cached."""
         meta, known = self.meta, self._terms
         meta.window.tokens = self.window.tokens
         inputs = meta.metadata, problems(meta)
@@ -680,7 +733,8 @@ class Context:
         return known[1]
 
     def note_stored(self) -> None:
-        """Drop the pending rows from memory, after a flush has written them to the database."""
+        """Free the memory held by this context's pending writes. Call this once they have been
+        flushed to the database."""
         self.fresh_ids.clear()
         self.fresh_keys.clear()
         # The rows from the first open message on stay, because its next save reads them.
@@ -688,8 +742,9 @@ class Context:
         self.window.stored_count = self.window.closed_count
 
     def calibrate(self, extra_tokens: int) -> bool:
-        """Record how many more tokens a provider counted than we did. Return whether that changes
-        the budget for messages."""
+        """Record that the provider counted `extra_tokens` more input tokens for a request than we
+        did, to correct our future counts. Return True if this changes how many tokens are available
+        for messages."""
         before, window = messages_budget(self.meta), self.meta.window
         window.extras = (*window.extras[1:], extra_tokens)
         is_changed = messages_budget(self.meta) != before
@@ -697,8 +752,9 @@ class Context:
         return is_changed
 
     def mark_stable(self) -> None:
-        """Mark the window's current items, except a streaming message at the end, as the prefix
-        that later appends leave unchanged and a provider can therefore cache."""
+        """Mark the window's current content as its stable prefix, which appends do not change and
+        which a provider can therefore cache. A message that is still streaming at the end is not
+        included."""
         self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
 
     def mark_grown(self, version: int, seq: int) -> None:
@@ -710,22 +766,25 @@ class Context:
         self.mark_rewritten(version, seq, seq)
 
     def mark_rewritten(self, version: int, from_seq: int, to_seq: int) -> None:
-        """Record that these messages were explicitly changed in the window at `version`, to detect
-        conflicting writes."""
+        """Record that the messages `from_seq` through `to_seq` were edited in the window at
+        `version`, for example by being pinned or summarized. A summary of them that was begun
+        before this version will be refused."""
         self.rewritten.append((version, from_seq, to_seq))
         if len(self.rewritten) > REWRITTEN_MAX:
             self.rewritten_floor = self.rewritten.pop(0)[0]
 
     def mark_replaced(self, version: int, from_seq: int, to_seq: int) -> None:
-        """Record that these messages were replaced in the window, and cancel any running or pending
-        summary of them."""
+        """Record that the messages `from_seq` through `to_seq` were replaced in the window, for
+        example by a summary. Any other attempt to summarize them, whether running or queued, is
+        cancelled."""
         self.mark_rewritten(version, from_seq, to_seq)
         self.meta.window.run = rewritten(self.meta.window.run, (from_seq, to_seq))
         self.meta.window.give_up(from_seq, to_seq)
 
     def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
-        """Return whether any of these messages was explicitly changed in the window after
-        `version`. Return True if that version is too old to tell."""
+        """Return whether any message from `from_seq` through `to_seq` has been edited in the window
+        since the context was at `version`, for example by being pinned or summarized. Also return
+        True if `version` is too old to tell."""
         if version < self.rewritten_floor:
             return True
         return any(
@@ -734,29 +793,35 @@ class Context:
         )
 
     def note_joined(self, count_before: int, left: int = 0) -> None:
-        """After an append, update the cached list of message ranges under which the window is
-        saved. The last `left` items are removed from that list, and the window's items from
-        position `count_before` on are added."""
+        """Bring the cached storage form of the window up to date after an append, without
+        recomputing all of it.
+
+        `count_before` is the position in the window at which the new entries begin. `left` is the
+        number of old entries that they replace, as when a streaming answer is updated.
+        """
         if (extents := self.window.extents) is not None:
             drop_last(extents, left)
             add_extents(extents, self.window.items_from(count_before))
 
     def window_extents(self) -> list[Extent]:
-        """Return the window in its stored form, as ranges of messages and other items. The result
-        is cached."""
+        """Return the window in the compact form used for storage, in which consecutive messages are
+        listed as seq ranges. The result is cached."""
         if self.window.extents is None:
             self.window.extents = to_extents(self.window.items)
         return self.window.extents
 
     def unload_prefix(self, rows: Rows) -> None:
-        """Save memory by dropping the window's older items, which appends do not need. They are
-        read from the database through `rows` when they are needed again."""
+        """Free the memory held by the window's older messages, which appends do not need. `rows` is
+        the function that will read them back from the database on demand."""
         self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 
     def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
-        """Encode the context for storage. For the archive, `unsealed` adds the messages that are
-        not final yet."""
+        """Serialize the context's settings, counters and window.
+
+        When writing to the archive, pass the messages that are not final yet as `unsealed`, to
+        embed them in the result.
+        """
         self.meta.window.tokens = self.window.tokens
         window = self.window
         stored = WindowRecord(
@@ -782,8 +847,11 @@ def encode_record(
 
 
 def exported_record(record: bytes) -> bytes:
-    """Prepare a context's record for a backup or the archive. Quotes from other contexts are
-    removed, because an erasure could not reach them there."""
+    """Return a copy of a serialized context that is safe to put in a backup or the archive.
+
+    Text that its window quotes from other chats is removed. Otherwise, that text would survive in
+    the copy after the original had been erased.
+    """
     stored = _records.decode(record)
     meta, sharing = stored.meta, stored.meta.sharing
     if sharing == NOT_SHARING:
@@ -800,20 +868,22 @@ def exported_record(record: bytes) -> bytes:
 
 
 def saved_tokens(meta: ContextMeta) -> int:
-    """By how many tokens the stored window is shorter than the history."""
+    """Return how many fewer tokens the context's window has than its whole history."""
     return max(0, meta.history.tokens - meta.window.tokens)
 
 
 def is_over_budget(meta: ContextMeta) -> bool:
-    """Whether the stored window of an active context exceeds its budget."""
+    """Return whether a context's window exceeds its token budget. This is always False for a
+    deleted context."""
     return meta.status == ACTIVE and meta.window.tokens > messages_budget(meta)
 
 
 def problems(meta: ContextMeta) -> list[Attention]:
-    """Return the reasons why a context needs attention. `poor_cache` means that the prompt cache
-    served less than half of the input, although the window was sent several times."""
+    """Return the problems for which a context is flagged: a window that is over budget, summaries
+    that keep failing, or a prompt cache hit rate below 50%."""
     run, used = meta.window.run, meta.history.usage
     billed = sum([each.input_tokens for each in used])
+    # A cache can only help once the window has been sent several times.
     is_repeated = billed >= max(POOR_CACHE_TOKENS_MIN, 4 * meta.window.tokens)
     found: dict[Attention, bool] = {
         "over_budget": is_over_budget(meta),
@@ -824,9 +894,12 @@ def problems(meta: ContextMeta) -> list[Attention]:
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
-    """Return a context's size for storage limits and metrics, including its `own` instructions and
-    tools. It measures one uncompressed copy, so it is the same on all replicas and after a
-    restore."""
+    """Return a context's size for storage limits and metrics. `own` holds the instructions and
+    tools that are set on the context, which count too.
+
+    The size is that of one uncompressed copy, so it is the same on all replicas and after a
+    restore.
+    """
     settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
     return (
         CONTEXT_BYTES
@@ -838,7 +911,9 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
 
 
 def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:
-    """The newest message that the shard's present archive has confirmed; 0 without one."""
+    """Return the seq of the context's newest message that is known to be in the archive, or 0 if
+    none is. `archive_epoch` identifies the shard's current archive, since copies in a previous one
+    do not count."""
     return meta.archive.seq if meta.archive.epoch == archive_epoch else 0
 
 
@@ -848,8 +923,12 @@ def read_meta(record: bytes) -> ContextMeta:
 
 
 def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
-    """Return the messages that are embedded in an archived context's record: any message that was
-    still streaming, and all later ones. Raises `msgspec.MsgspecError` for invalid bytes."""
+    """Return the messages that are embedded in a serialized context from the archive.
+
+    If a message was still streaming when the context was archived, it and all later messages are
+    stored this way instead of in the message table. Raises `msgspec.MsgspecError` for invalid
+    bytes.
+    """
     return _records.decode(record).unsealed
 
 
@@ -861,13 +940,16 @@ def read_record(record: bytes) -> DecodedRecord:
 
 
 class RowsGone(Unavailable):
-    """Messages that a window needs are no longer in the database. This happens if a reader holds on
-    to a context that has since been unloaded and changed."""
+    """Raised when a window refers to messages that are no longer in the node's database. This can
+    happen if a reader is still using an outdated in-memory copy of the context."""
 
 
 def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Context:
-    """Load a context from its stored record. The older items of its window are read lazily through
-    `rows`."""
+    """Rebuild a context from its serialized form, `record`.
+
+    `ordinal` is the context's database key, and `rows` is a function that reads its messages. The
+    window's older messages are not read until they are needed.
+    """
     meta, stored = read_record(record)
     read = partial(_read_items, stored.extents, rows)
     window = Window(
@@ -894,16 +976,21 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
 
 
 class WindowLoad:
-    """Loads a long window in small steps. The context may change or be unloaded between steps."""
+    """Reads a long window from the database in small steps, so that the event loop is not blocked.
+    It is safe for the context to change or to be dropped from memory between steps."""
 
     def __init__(self) -> None:
         self._epoch: Epoch | None = None
         self._items: list[Item] = []
-        """The leading window items that have been read so far."""
+        """The window's messages and summaries that have been read from the database so far, in
+        order."""
 
     def step(self, context: Context) -> bool:
-        """Read the next batch of window items. Return True once few enough remain to be read at
-        once (`LONG_ITEMS`). Raises `RowsGone`."""
+        """Read the next batch of a long window from the database. Return True if no further step is
+        needed, because the window is fully read or is short enough to read on demand.
+
+        Raises `RowsGone` if a message is no longer in the database.
+        """
         window, unloaded = context.window, context.window.unloaded
         # A rewrite since the last step invalidates the items that were read.
         if context.epoch != self._epoch:
@@ -920,8 +1007,11 @@ class WindowLoad:
 
 
 def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
-    """Read the items at positions [start, stop) of a stored window from the database. Raises
-    `RowsGone` if a message is no longer there."""
+    """Read the slice `[start:stop]` of a stored window's messages and summaries.
+
+    `extents` is the window's layout, and `rows` reads messages from the database. Raises `RowsGone`
+    if a message is no longer there.
+    """
     wanted = extents_between(extents, start, stop)
     ranges = held_ranges(wanted)
     messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges)}

@@ -1,8 +1,8 @@
-"""Finds the messages that copy text from other messages, so that erasing the original erases the
-copies too (H8).
+"""Finds the messages that contain text taken from other messages, so that erasing the original
+erases the copies too (promise H8 in docs/promises.md).
 
-There are two kinds: the results of the tools with which a model looks up old messages, and the
-facts remembered about a user. Both name their sources:
+Two kinds of message do this: the results of the tools with which a model looks up old messages, and
+the facts remembered about a user. Both say where their text came from:
 
     named_sources(body, "chat-2")    # {Source("chat-2", 3), Source("chat-1", 12)}
 """
@@ -21,15 +21,18 @@ from context_windows.messages.parts import CALL_AND_RESULT, RESULT
 from context_windows.window.ranges import Range, merged
 
 MADE_FROM: Final = "made_from"
-"""The metadata field in which a fact in a user's profile lists its source messages."""
+"""A fact remembered about a user is stored as a message. This is the metadata field in which it
+lists the chat messages that it was learned from."""
 
 _EARLIER: Final = "earlier_sources"
-"""The metadata field in which release 0.1 listed the source messages of a remembered fact's earlier
-versions. It is still read, so that erasures find such facts."""
+"""A legacy metadata field of the facts remembered about a user. Release 0.1 used it to list the
+messages from which earlier versions of a fact were learned. It is still read, so that erasing such
+a message erases the fact."""
 
 RANGES_MAX: Final = 64
-"""The maximum number of seq ranges in which a context tracks its messages that copy text from other
-messages. Beyond it, the two oldest ranges are merged."""
+"""A context keeps a list of its messages that copy text from other messages, so that an erasure can
+find the copies. This is the maximum number of seq ranges in that list. When it is full, the two
+oldest ranges are merged."""
 
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
 _SIGN: Final = "[history: "
@@ -42,11 +45,13 @@ _DEPTH_MAX: Final = 6
 
 
 class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
-    """The seq ranges in which a context may have messages that copy text from other messages."""
+    """Lists the messages of a context that may contain copies of other messages' text, such as the
+    results of a history search tool. An erasure looks for copies only in these seq ranges."""
 
     ranges: tuple[Range, ...] = ()
     has_others: bool = False
-    """Whether any of these messages may have copied its text from another context."""
+    """Whether the context may hold text that was copied from a different context, rather than only
+    from its own messages."""
 
     def with_message(self, seq: int, body: bytes) -> "DerivedMessages":
         first, *rest = merged([*self.ranges, (seq, seq)])
@@ -63,8 +68,12 @@ def may_be_derived(body: bytes) -> bool:
 
 
 def named_sources(body: bytes, own_id: str) -> set[Source]:
-    """Return the messages from which a message took its text, if it is a remembered fact or the
-    result of a tool that looks up old messages. `own_id` is the id of the message's own context."""
+    """Return the messages from which the message with this JSON `body` took its text. `own_id` is
+    the id of the context that contains it.
+
+    Only remembered facts about a user and the results of history lookup tools have sources. For any
+    other message, the set is empty.
+    """
     if not may_be_derived(body):
         return set()
     message = msgspec.json.decode(body)
@@ -79,9 +88,12 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
 
 
 def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
-    """Return whether a message in context `own_id`, which took its text from `source`, must be
-    erased too. `erased` has the seqs that were erased in the source's context, where 0 means
-    all."""
+    """Return whether text that was copied from the message `source` must be erased, because the
+    original was.
+
+    `erased` has the seqs that were erased in the source's context, and includes 0 if that whole
+    context was. `own_id` is the id of the context that holds the copy.
+    """
     # A fact in a profile may come from any message up to its source.
     if is_profile(own_id):
         return any(seq <= source.seq for seq in erased)
@@ -89,7 +101,8 @@ def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
 
 
 def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
-    """Return the source messages of a fact in a user's profile."""
+    """Return the chat messages from which a remembered fact about a user was learned, keeping only
+    the newest of each chat. `entry` is the decoded message that stores the fact."""
     found = list[Source]()
     for field in _EARLIER, MADE_FROM:
         with suppress(msgspec.ValidationError):  # An app has written something else there.
@@ -98,7 +111,8 @@ def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
 
 
 def latest_sources(sources: Iterable[Source]) -> list[Source]:
-    """Reduce a list of source messages to the newest one of each context."""
+    """Given references to messages in several contexts, keep only the one with the highest seq for
+    each context."""
     seqs: dict[str, int] = {}
     for each in sources:
         seqs[each.context_id] = max(each.seq, seqs.get(each.context_id, 0))

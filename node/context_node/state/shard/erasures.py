@@ -18,8 +18,12 @@ from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, enco
 from context_windows.window.items import Info
 
 ERASED_DIGEST: Final = bytes(16)
-"""Replaces the stored hash of erased content, which could otherwise confirm a guess of the text. It
-matches every request, so a retry gets its original result and stores nothing."""
+"""The all-zero value that overwrites the stored hash of erased content, since the real hash could
+confirm a guess at the text.
+
+Retry detection treats this value as matching any content, so a retried request cannot store the
+text again.
+"""
 
 _KEPT: Final = ("seq", "revision", "parent", "id", "role")
 """The fields that an erased message keeps. They reveal nothing of its content."""
@@ -30,15 +34,18 @@ _decode = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message of a context that was erased."""
+    """Records that one of a context's messages was erased."""
 
     seq: int
     revision: int
-    """The context's revision after the erasure. An archive at an earlier revision still has the
-    text."""
+    """The value of the context's change counter just after the message was erased. An archived copy
+    with a lower value still contains the erased text."""
     is_whole: bool = True
-    """True if the whole message was erased. False if it lost only a summary that the model provider
-    had put into it, because that summary included an erased message."""
+    """Whether the entire message was erased.
+
+    Some model providers embed a summary of the chat in an answer. Erasing an earlier message
+    removes only that summary from the answer, and this is then False.
+    """
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
@@ -48,7 +55,8 @@ def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
 
 
 def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
-    """Return a message with the erasures applied, or the same object if none affects it."""
+    """Return a message with its erased content removed. If `erasures` does not list the message, it
+    is returned as it is."""
     kinds = [each.is_whole for each in erasures if each.seq == message.seq]
     if not kinds:
         return message
@@ -59,7 +67,7 @@ def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessa
 def all_redacted(
     messages: Sequence[StoredMessage], erasures: Sequence[Erasure]
 ) -> list[StoredMessage]:
-    """Return the messages with the erasures applied."""
+    """Return the messages, with the erased content removed from those that `erasures` lists."""
     seqs = {each.seq for each in erasures}
     return [redacted(each, erasures) if each.seq in seqs else each for each in messages]
 
@@ -81,12 +89,13 @@ def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMes
 
 
 def _without_summaries(message: StoredMessage) -> StoredMessage:
-    """Replace a provider's summaries in a message by empty text parts. They cannot be removed,
-    because windows refer to parts by position."""
+    """Return a copy of a message in which any chat summary that the model provider embedded is
+    replaced by empty text."""
     body, info = _decode(message.body), info_decoder.decode(message.info)
     parts, tokens = list(info.parts), info.tokens
     for position, part in enumerate(info.parts):
         if part.kind == PROVIDER_SUMMARY:
+            # Blank the part instead of removing it, because windows refer to parts by position.
             body["parts"][position], parts[position] = _NO_TEXT, describe_part(_NO_TEXT, 0)
             tokens -= part.tokens
     if tuple(parts) == info.parts:

@@ -1,9 +1,12 @@
-"""The state of a shard's files, and the commands that store them.
+"""Tracks the files attached to a shard's messages, and defines the commands that store them.
 
 A file is stored once per shard, under its SHA-256, for as long as a context or an upload refers to
-it. Replicas delete unused files at different times, so no command may depend on whether a file is
-stored: an upload always sends all of it (W5). This also keeps tenants from learning what others
-have stored.
+it.
+
+An upload always sends the whole file, even if the leader already has it. Another replica may have
+deleted its unused copy, and all replicas must reach the same state (promise W5 in
+docs/promises.md). Always uploading also keeps a tenant from learning which files others have
+stored.
 """
 
 from dataclasses import dataclass, field
@@ -13,36 +16,44 @@ import msgspec
 
 
 class HeldFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file of a context."""
+    """Describes a file that is attached to one or more messages of a context."""
 
     size_bytes: int
     media_type: str
     """The media type given by the first message that contained the file."""
     seqs: tuple[int, ...]
-    """The messages that contain the file, in ascending order. Never empty."""
+    """The sorted seqs of the messages to which the file is attached. There is always at least
+    one."""
 
 
 CHUNK_BYTES: Final = 128 << 10
-"""The size of each chunk of a file except the last. It is part of the storage format."""
+"""Attached files are stored in chunks of this size, although a file's last chunk may be smaller.
+The value is part of the storage format."""
 
 
 class Upload(msgspec.Struct, array_like=True):
-    """The progress of data that is too large for one log entry and arrives in several: the files of
-    an append, or the rows of a context that is being forked or restored."""
+    """Tracks a transfer into a shard that is too large for one Raft log entry. It carries either
+    the files attached to new messages, or the rows of a context that is being forked or
+    restored."""
 
     context_id: str
-    """The context that the data is for. Empty when a backup is restored."""
+    """The id of the context that receives the uploaded data. It is empty when a whole backup is
+    being restored."""
     chunks: dict[bytes, int] = {}
-    """The number of chunks received so far, by file digest."""
+    """How many chunks of each file in the upload have arrived so far, keyed by the file's
+    SHA-256."""
     parts: int = 0
     """The number of batches of rows that have arrived so far, when a context is being forked or
     restored."""
     ordinal: int = 0
-    """The number within the shard of the context whose rows are arriving, or 0 if there is none."""
+    """While a context is being forked or restored, the database key under which its incoming rows
+    are stored. Otherwise 0."""
     last_seq: int = 0
-    """The seq of the last message received so far."""
+    """While a context is being forked or restored, the seq of the last message that has been copied
+    so far."""
     source_id: str = ""
-    """The id of the context being forked, so that an erasure in it can cancel the copy."""
+    """If this upload forks a context, the id of the original. Erasing something in the original
+    then cancels the upload, so that erased text is not copied."""
 
 
 class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
@@ -61,7 +72,8 @@ class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
 
 
 class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"):
-    """End an upload, and delete any of its rows and files that no context uses."""
+    """A command that ends a file upload, a fork or a restore, and deletes whatever it has stored
+    that no context uses."""
 
     at_ms: int
     upload: bytes
@@ -69,8 +81,8 @@ class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"
 
 
 class MoveFile(msgspec.Struct, frozen=True, array_like=True, tag="file-move/1"):
-    """Record that a file is in object storage under `name`, so that its local chunks can be
-    deleted."""
+    """A command that records that an attached file has been copied to object storage under `name`,
+    so that the nodes can delete their own copies."""
 
     at_ms: int
     digest: bytes
@@ -82,12 +94,15 @@ FileCommand = StoreChunk | EndUpload | MoveFile
 
 @dataclass(slots=True)
 class FileChanges:
-    """Changes of files that are applied but not yet in the database."""
+    """The changes to attached files that a shard has queued in memory, to be written to its
+    database by the next flush."""
 
     chunks: dict[tuple[bytes, int], bytes] = field(default_factory=dict)
-    """New chunks, by file digest and chunk number."""
+    """The chunks of uploaded files that wait to be written, keyed by (the file's SHA-256, the
+    chunk's number)."""
     held: dict[tuple[int, bytes], HeldFile | None] = field(default_factory=dict)
-    """Changed file references, by context number and file digest. None removes the reference."""
+    """Pending changes to which files are attached to which contexts, keyed by (the context's
+    database key, the file's SHA-256). A value of None detaches the file."""
     objects: list[tuple[bytes, str | None]] = field(default_factory=list)
     """Changes to where files are stored, oldest first, as (file digest, name in object storage). A
     name of None means that the file is in the node's own database."""
@@ -105,8 +120,11 @@ def chunk_count(size_bytes: int) -> int:
 
 
 def split_chunks(digest: bytes, start: int, data: bytes) -> list[tuple[bytes, int, bytes]]:
-    """Split part of a file into (digest, chunk number, data). The offset `start` must be at a chunk
-    boundary."""
+    """Split a piece of a file into fixed-size chunks for storage, and return them as (the file's
+    hash, chunk number, bytes).
+
+    `start` is the offset of `data` in the file, and must be a multiple of `CHUNK_BYTES`.
+    """
     return [
         (digest, (start + at) // CHUNK_BYTES, data[at : at + CHUNK_BYTES])
         for at in range(0, len(data), CHUNK_BYTES)

@@ -1,11 +1,12 @@
-"""The messages that a user has hidden from the model, one by one or by clearing the context.
+"""Tracks the messages that a user has hidden from the model, either one by one or by clearing the
+chat.
 
     hiding = Hiding().with_hidden([(3, 4)], version=10, newest_seq=8)
     hiding.with_shown([(4, 4)], version=12).hidden    # message 3, since version 10
 
-The decision belongs to the message, so it holds on every branch. The history stays as it is.
-Invariant: no window that is made later has a hidden message, or a text that was made from one.
-docs/design/windows.md ("Hiding is a switch to the same head") has the reasons.
+A hidden message stays in the chat's history. But no new window may contain it, or a summary or
+quote of it, on any branch of the chat. See "Hiding is a switch to the same head" in
+docs/design/windows.md for the reasons.
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,11 +23,12 @@ from context_windows.window.ranges import Range, merged, without
 # Replicas must agree on this value, which is part of revision 1 of the state machine.
 RANGES_MAX = 1_000
 """The maximum number of separate ranges of messages that a context may hide from the model. Each
-takes about 12 bytes of the context's record."""
+takes about 12 bytes to store."""
 
 UNDONE_MAX = 64
-"""How many past periods a context remembers in which messages were hidden that have since been
-unhidden. Windows from those periods lack messages that are visible again."""
+"""When messages are hidden from the model and later unhidden, the context remembers that period,
+because windows saved during it lack those messages. This is the maximum number of periods
+remembered."""
 
 
 class Hidden(NamedTuple):
@@ -35,11 +37,14 @@ class Hidden(NamedTuple):
     first: int
     last: int
     version: int
-    """The context's version at which the messages were hidden. Later summaries do not include
-    them."""
+    """The context's version when these messages were hidden from the model. Only summaries from
+    before this version can contain their text."""
     newest_seq: int = 0
-    """The context's newest seq when these messages were hidden. A summary that the model provider
-    wrote up to that seq may include them, and must be hidden too."""
+    """The chat's newest seq at the moment when these messages were hidden from the model.
+
+    Some providers embed a summary of the chat in an answer. Such answers up to this seq could
+    reveal the hidden text, so they are hidden too.
+    """
 
 
 class Hiding(msgspec.Struct, frozen=True, array_like=True):
@@ -47,16 +52,17 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
     hidden: tuple[Hidden, ...] = ()
     cleared: tuple[Hidden, ...] = ()
-    """The messages hidden by clearing the context, contiguous from seq 1. The opening system
-    messages stay visible."""
+    """The messages that are hidden from the model because the user cleared the chat. The ranges run
+    from seq 1 without gaps. The system prompt stays visible even though they cover it."""
     undone: tuple[Range, ...] = ()
-    """The ranges of context versions during which messages were hidden that have since been
-    unhidden. A window from such a version may lack messages that should now be in it."""
+    """The past periods during which some messages were temporarily hidden from the model, as ranges
+    of context versions. A window that was saved in such a period may lack messages that are now
+    visible again."""
 
     @property
     def cleared_seq(self) -> int:
-        """The seq up to which the user has cleared the chat, hiding its messages from the model, or
-        0."""
+        """The seq up to which messages are hidden from the model because the user cleared the chat.
+        It is 0 if the chat has not been cleared."""
         return self.cleared[-1].last if self.cleared else 0
 
     def with_hidden(self, ranges: Sequence[Range], version: int, newest_seq: int = 0) -> "Hiding":
@@ -71,7 +77,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=tuple(hidden))
 
     def check_room(self) -> None:
-        """Raises `Unprocessable` if no more messages may be hidden."""
+        """Raise `Unprocessable` if the context has reached its limit on ranges of hidden
+        messages."""
         if len(self.hidden) >= RANGES_MAX:
             raise Unprocessable(
                 f"This context hides {RANGES_MAX} ranges of messages, which is the maximum. Show"
@@ -91,7 +98,10 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
     def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
         """Return a copy in which the chat is cleared up to `seq`, so that the model no longer gets
-        those messages. A lower seq than before makes the messages after it visible again."""
+        those messages. A lower `seq` than before makes the messages after it visible again.
+
+        `version` and `newest_seq` are the context's version and last seq at the time of the change.
+        """
         cleared, undone = self._without(self.cleared, [(seq + 1, self.cleared_seq)], version)
         if seq > self.cleared_seq:
             cleared += (Hidden(self.cleared_seq + 1, seq, version, newest_seq),)
@@ -102,8 +112,11 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def _without(
         self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
     ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
-        """Unhide the messages in `ranges` at `version`. Return the `entries` that stay hidden, and
-        `self.undone` extended by the versions during which those messages were hidden."""
+        """Unhide the messages in `ranges`, by removing them from the hidden ranges in `entries`.
+
+        Returns the remaining entries, and the updated list of past periods in which messages were
+        hidden. The periods that this call adds end just before `version`.
+        """
         kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
         for each in entries:
             rest = without([each[:2]], ranges)
@@ -127,9 +140,14 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return Hiding(cut(self.hidden), cut(self.cleared), tuple(undone))
 
     def on_branch(self, prompt_seq: int, provider_summaries: Sequence[int]) -> list[Hidden]:
-        """Return all ranges of messages that the model must not get: those hidden one by one, those
-        cleared except for the system prompt (up to `prompt_seq`), and any message in
-        `provider_summaries` that summarizes them."""
+        """Return all ranges of messages that must be kept from the model, whether they were hidden
+        individually or by clearing the chat.
+
+        Args:
+            prompt_seq: The seq at which the system prompt ends. Clearing does not hide the prompt.
+            provider_summaries: The seqs of the answers in which the model provider summarized the
+                chat. Those that could reveal a hidden message are hidden too.
+        """
         entries = [*self.hidden]
         for each in self.cleared:
             if each.last > prompt_seq:
@@ -143,12 +161,14 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
 
 def spans(hidden: Iterable[Hidden]) -> list[Range]:
-    """Merge the hidden messages into ascending seq ranges."""
+    """Return the seqs of these hidden messages as sorted (first, last) ranges, merging any that
+    overlap or touch."""
     return merged([each[:2] for each in hidden])
 
 
 def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
-    """Whether a summary was made from a message that has been hidden since."""
+    """Return whether a summary could reveal a message that a user hid from the model after the
+    summary was written."""
     return any(
         each.first <= summary.last
         and summary.first <= each.last
@@ -160,8 +180,11 @@ def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
 def without_derived(
     extents: Sequence[Extent], hidden: Sequence[Hidden], provider_summaries: Sequence[int] = ()
 ) -> tuple[list[Extent], list[Range]]:
-    """Remove the summaries, quotes and notes made from hidden messages from a stored window, but
-    not those messages themselves. Also return the ranges that the removed summaries covered."""
+    """Clean a window's stored layout (`extents`) of every summary, quote and note that could reveal
+    a hidden message. The hidden messages themselves are left for the caller to remove.
+
+    Returns the new layout, and the seq ranges that are no longer covered by a summary.
+    """
     gone, held = Branch(spans(hidden)), Branch(held_ranges(extents))
     # Messages before a provider's summary count as zero tokens. Without it, they count again.
     lost = [(1, seq) for seq in provider_summaries if seq in gone and seq in held]

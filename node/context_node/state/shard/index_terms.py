@@ -1,8 +1,10 @@
-"""Computes the index terms by which lists of contexts are filtered.
+"""Computes the keys of the index that is used to filter lists of contexts.
 
-A term is a 64-bit hash, so the index contains no metadata values. A context has a term for each
-scalar top-level metadata field, for some prefixes of its id, and for each reason why it needs
-attention. Terms are kept few, because a new message moves all of a context's index entries.
+A key, called a term, is a 64-bit hash, so the index reveals no metadata values. A context is
+indexed under its scalar top-level metadata fields, some prefixes of its id, and its problems, such
+as being over budget.
+
+We keep the terms few, because each new message has to update all of its context's index entries.
 """
 
 import math
@@ -18,8 +20,8 @@ EVERY: Final = 0
 without a filter finds them all."""
 
 WIDE: Final = 1
-"""The index term for contexts with too many metadata fields to index (`FIELDS_MAX`). A list that
-filters by metadata must check each of these contexts."""
+"""A special index key for contexts that have too many metadata fields to index individually. A
+query that filters by metadata must examine every context under this key."""
 
 FIELDS_MAX: Final = 32
 
@@ -34,8 +36,9 @@ _NUMBER_CHARS_MAX: Final = 400
 
 
 def index_terms(context_id: str, metadata: bytes, problems: Sequence[str] = ()) -> frozenset[int]:
-    """Return the hashes under which a context is indexed for listing. `metadata` is a JSON
-    object."""
+    """Return the index keys by which a filtered list of contexts finds this context. They are
+    hashes of its id's prefixes, of the fields in its JSON `metadata`, and of its `problems`, such
+    as "over_budget"."""
     terms = [EVERY, *map(prefix_term, indexed_prefixes(context_id)), *map(problem_term, problems)]
     fields = [
         (name, text)
@@ -62,8 +65,8 @@ def indexed_prefixes(text: str) -> list[str]:
 
 
 def scalar_text(value: Any) -> str | None:
-    """The text of a JSON value, the same for equal numbers (1 and 1.0). None for an object or an
-    array."""
+    """Convert a scalar JSON value to the text by which metadata filters compare it. Equal numbers,
+    such as 1 and 1.0, give the same text. Return None for an object or an array."""
     if isinstance(value, str):
         return value
     if isinstance(value, dict | list):
@@ -85,18 +88,20 @@ def number_text(text: str) -> str:
 
 
 def field_term(name: str, text: str) -> int:
-    """Return the index term for contexts whose metadata field `name` has the value `text`."""
+    """Return the index key for finding the contexts whose metadata field `name` has the value
+    `text`."""
     # The length keeps ("ab", "c") apart from ("a", "bc").
     return _term(f"field {len(name)} {name}{text}")
 
 
 def prefix_term(prefix: str) -> int:
-    """Return the index term for contexts whose id begins with `prefix`."""
+    """Return the index key for finding the contexts whose id begins with `prefix`."""
     return _term(f"prefix {prefix}")
 
 
 def problem_term(problem: str) -> int:
-    """Return the index term for contexts that need attention for this reason."""
+    """Return the index key for finding the contexts that have this problem, such as
+    "over_budget"."""
     return _term(f"problem {problem}")
 
 

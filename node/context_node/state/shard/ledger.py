@@ -1,7 +1,7 @@
-"""The ledger of usage: what models have billed, by day, tenant, key and model.
+"""Statistics on the tokens that model providers have billed, by day, tenant, API key and model.
 
-A shard adds the usage of a message with the command that appends it, so a retry counts nothing
-twice. The ledger has no id of a context, so it stays when one is erased.
+A message's usage is added by the same command that appends the message, so a retry is never counted
+twice. The statistics contain no context ids, so they can be kept when a context is erased.
 """
 
 from hashlib import blake2b
@@ -15,8 +15,8 @@ from context_windows.formats.reading.usage import TokenUsage
 DAY_MS: Final = 86_400_000
 
 REPORTS_MAX, REPORT_BYTES = 256, 8
-"""The number of usage reports whose idempotency keys a shard remembers, and the size of each key's
-hash."""
+"""To avoid counting a retried report of token usage twice, a shard remembers the idempotency keys
+of its last `REPORTS_MAX` reports. Each is kept as a hash of `REPORT_BYTES` bytes."""
 
 Purpose = Literal["answer", "summary"]
 
@@ -36,8 +36,8 @@ class Charge(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class NoteUsage(msgspec.Struct, frozen=True, array_like=True, tag="charge/1"):
-    """Record the usage of a model call that belongs to no stored message. Its time is set when the
-    command is applied."""
+    """A command that adds a model call's tokens to the usage statistics, for a call whose answer is
+    not stored as a message. The usage is dated when the command is applied."""
 
     at_ms: int
     charge: Charge
@@ -52,7 +52,7 @@ def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
 
 
 def with_report(known: bytes, key: str) -> bytes | None:
-    """Add an idempotency key to `known`, the concatenated hashes of recent keys. Return None if it
-    is already there."""
+    """Remember the idempotency key of a token usage report. `known` holds the concatenated hashes
+    of recent keys. Return it with this key's hash added, or None if the key was seen before."""
     digest = blake2b(key.encode(), digest_size=REPORT_BYTES).digest()
     return None if digest in known else (known + digest)[-REPORTS_MAX * REPORT_BYTES :]

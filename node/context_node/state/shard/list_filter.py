@@ -1,6 +1,7 @@
-"""Filters and orders lists of contexts, either by testing one context or by index lookups.
+"""Filters and sorts contexts for the API that lists them.
 
-Invariant: every context that `matches` is found by one of the `searches`.
+A filter can test a single context (`ListFilter.matches`), or be turned into index lookups
+(`ListFilter.searches`). The lookups must find every context that passes the test.
 """
 
 from typing import Any, NamedTuple
@@ -13,16 +14,18 @@ from context_node.state.shard.context import STATUSES, ContextMeta, problems
 from context_node.state.shard.sharing import is_profile
 
 CHECKPOINTS_SIGN = "~langgraph:"
-"""Marks the ids of the contexts in which the Python client stores LangGraph's checkpoints."""
+"""A substring of a context id which shows that the context is not a chat, but holds LangGraph
+checkpoints written by our Python client."""
 
 Position = tuple[int, str]
-"""A context's sort key in a list: the negated time in Unix milliseconds (0 when sorting by id), and
-the id."""
+"""The sort key of a context in a list, as (negated timestamp in milliseconds, context id). Negating
+puts the newest first. The timestamp is 0 if the list is sorted by id."""
 
 
 class Search(NamedTuple):
-    """An index lookup for the contexts that have all `terms`. Unless `is_exact`, its results must
-    still be checked against the filter."""
+    """One index lookup for a filtered list of contexts. It finds the contexts that are indexed
+    under all the keys in `terms`. If `is_exact` is false, it may find too many, and each must be
+    checked against the filter."""
 
     terms: tuple[int, ...]
     is_exact: bool
@@ -40,8 +43,8 @@ class ListFilter:
         self._request = request
 
     def matches(self, context_id: str, meta: ContextMeta) -> bool:
-        """Return whether a context has the status, id prefix, metadata and problem that the request
-        asks for."""
+        """Return whether a context meets all of the list request's filters, such as those on
+        status, id prefix and metadata."""
         if meta.status not in self.statuses or not context_id.startswith(self.prefix):
             return False
         if self._request.attention and self._request.attention not in problems(meta):
@@ -51,20 +54,21 @@ class ListFilter:
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
 
     def skips(self, context_id: str) -> bool:
-        """Return whether to leave a context out of the list because it is not a chat. LangGraph
-        checkpoints are left out unless the prefix asks for them. Contexts that store a user's
-        remembered facts are left out when filtering by metadata."""
+        """Return whether to leave a context out of the list because it is not a chat, but stores
+        LangGraph checkpoints or the facts remembered about a user."""
         request = self._request
         # Erasures and exports list all statuses, and must find every context.
         if request.status == "any":
             return False
+        # Checkpoints are listed only if the prefix asks for them.
         if CHECKPOINTS_SIGN in context_id:
             return CHECKPOINTS_SIGN not in self.prefix
+        # A user's profile has the same metadata as their chats, and would show up among them.
         return bool(request.metadata) and is_profile(context_id)
 
     def searches(self) -> list[Search]:
-        """Return the index lookups that find all matching contexts. The caller must still check
-        `statuses` and `prefix`."""
+        """Return the index lookups that together find all contexts that match the filter. The
+        lookups ignore status and id prefix, so the caller must check those."""
         request, is_exact = self._request, True
         problem = [terms.problem_term(request.attention)] if request.attention else []
         if not request.metadata:
@@ -83,13 +87,14 @@ class ListFilter:
 
 
 def position(order: ListOrder, context_id: str, meta: ContextMeta) -> Position:
-    """Where a context is in a list with this order."""
+    """Return the key by which to sort a context in a list with this order."""
     if order == "id":
         return 0, context_id
     return -(meta.updated_at_ms if order == "-updated_at" else meta.last_message_at_ms), context_id
 
 
 def _equals(value: Any, text: str) -> bool:
-    """Compare a JSON value with the text of a query: numbers by value, other scalars by text."""
+    """Return whether a metadata value equals the `text` given in a filter. Numbers are compared by
+    value, so 1 matches "1.0"."""
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     return terms.scalar_text(value) == (terms.number_text(text) if is_number else text)

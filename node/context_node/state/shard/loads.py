@@ -1,9 +1,9 @@
 """The commands that copy whole contexts into a shard: from a backup, from the archive, or from
-another context (a fork).
+another context (a fork). The code calls such a copy a *load*.
 
-A copy is sent as numbered parts with ready-made database rows, and the shard applies each part
-once. Clients see nothing of a context until it is complete. A copy is tracked like a file upload,
-so its rows are cleaned up in the same way if its request dies.
+The database rows travel through the Raft log in numbered parts, each of which is applied once.
+Clients cannot see a context until it is complete. If the request dies halfway, its rows are cleaned
+up like those of an abandoned file upload.
 """
 
 import msgspec
@@ -12,12 +12,13 @@ from context_node.state.api.patched_metadata import PatchedRow, row_bytes
 from context_node.state.shard.file_state import HeldFile, Upload
 
 ROW_BYTES = 50
-"""The typical size of the row of a message id or an idempotency key."""
+"""The typical size of the database row for a message id or an idempotency key, used to estimate the
+size of a batch of rows."""
 
 PART_MESSAGES_BYTES_MAX = 2 << 20
-"""The uncompressed bytes of messages at which a restore or fork starts a new log entry. An entry
-may exceed this by one message. The limit exists because a replica unpacks and indexes an entry in
-one step."""
+"""How many bytes of messages, before compression, go into one Raft log entry when a context is
+restored or forked. An entry may exceed this by one message. Entries are kept small because a
+replica unpacks and indexes each without a pause."""
 
 IdRow = tuple[bytes, int, int, int, bytes]
 """The database row that detects a retried append of a message: (hash of the message's id, seq,
@@ -29,17 +30,18 @@ hash of the request, encoded result)."""
 
 
 class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The last piece of a context that is copied into a shard: its id, record, instructions, tools
-    and list of files."""
+    """The data that completes a forked or restored context after its messages have been copied. It
+    has the context's id, its serialized settings and window (`record`), its instructions and tools,
+    and its list of files."""
 
     id: str
     record: bytes
     preamble: bytes = b""
-    """The copied context's own instructions and tools in their stored encoding, or empty if it has
-    none."""
+    """The encoded system instructions and tool definitions of a context that is being forked or
+    restored. Empty if none are set on the context itself."""
     files: list[tuple[bytes, HeldFile]] = []
-    """The copied context's files, as (digest, description). Their content was sent earlier, except
-    for those in `lost_files`."""
+    """The files attached to a context that is being forked or restored, as (SHA-256, description)
+    pairs. Their content is sent separately, beforehand."""
     lost_files: list[bytes] = []
     """The digests of files that are missing from the backup. Reading such a file reports it as
     corrupt."""
@@ -55,14 +57,18 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
     ids: list[IdRow] = []
     keys: list[KeyRow] = []
     rewrites: list[tuple[int, bytes]] = []
-    """The context's past windows, as (version, record)."""
+    """Saved snapshots of the earlier windows of the context being copied, as (version, encoded
+    snapshot) pairs."""
     end: ContextEnd | None = None
-    """When a backup is restored, the context's id, settings and window, set only on its last batch
-    of rows. Other kinds of copy send these in a `Completion`."""
+    """A backup is restored as a series of row batches for one context after another. This field is
+    set on each context's last batch, and holds its id, settings and window. Forks and restores from
+    the archive do not use it."""
     patched: list[PatchedRow] = []
-    """Changes to message metadata. A later row replaces an earlier row with the same seq."""
+    """The edits that clients made to the metadata of the messages being copied. If two rows have
+    the same seq, the later one wins."""
     chunks: list[tuple[bytes, int, bytes]] = []
-    """File chunks, as (file digest, chunk number, data)."""
+    """The content of the files attached to the context being copied, as (the file's SHA-256, chunk
+    number, bytes)."""
 
     def size_bytes(self) -> int:
         """Estimate the encoded size of the batch."""
@@ -74,8 +80,12 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class LoadPart(msgspec.Struct, frozen=True, array_like=True):
-    """One part of the rows that a restore or a fork copies into a shard, numbered from 1. When a
-    backup is restored, an empty last part opens the shard to clients."""
+    """The database rows that one Raft log entry carries during a restore or a fork. The parts of a
+    transfer are numbered from 1.
+
+    When a backup is restored, an empty part signals the end, and the shard then serves clients
+    again.
+    """
 
     name: str
     number: int
@@ -83,13 +93,14 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True):
-    """The final data of a context that is forked or restored from the archive: its settings and
-    window, and any work left to do, such as erasing messages again."""
+    """The last data sent when a context is forked or restored from the archive, after all of its
+    messages. It has the context's settings and window, and says which repairs are needed before
+    clients may see it."""
 
     end: ContextEnd
     patched: tuple[PatchedRow, ...] = ()
-    """The changes that were made to the metadata of the copied messages after they had been
-    appended."""
+    """The edits that clients made to the metadata of messages, carried over into a forked or
+    restored context."""
     is_rebuilt: bool = False
     """Whether the restored context's window must be rebuilt from its newest messages, because some
     of its messages were lost."""
@@ -99,13 +110,13 @@ class Completion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ShardRestore(msgspec.Struct, frozen=True):
-    """The newest restore of a backup into one shard."""
+    """The progress of the most recent restore of a backup into one shard."""
 
     backup: str
-    """Identifies the backup. Empty if there was no restore."""
+    """The id of the backup that was last restored into this shard, or empty if none ever was."""
     parts: int
-    """How many of the backup's numbered batches of rows the shard has applied, while the restore is
-    running."""
+    """A backup is restored in numbered parts. This is how many of them the shard has applied so far
+    in the current restore."""
     is_running: bool
     """Whether the shard is still being restored. It serves no clients during that time."""
     has_contexts: bool
@@ -117,24 +128,25 @@ class ClusterRestore(msgspec.Struct, frozen=True):
     shards: list[ShardRestore]
     """The progress of each shard, in order of shard number."""
     kept_policies: list[str] = []
-    """The names of the policies that the cluster keeps, although the backup has other settings for
-    them. Set only in the response that begins a restore."""
+    """The names of the policies that were not restored, because the cluster already has a different
+    policy with the same name. This is reported only in the response to the request that starts a
+    restore."""
 
 
 class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
-    """Store the next part of the rows of a restore or a fork. The leader has validated them and
-    adapted them to this shard."""
+    """A command that stores the next batch of database rows for a restore or a fork. The leader has
+    already validated the rows and adapted them to this shard."""
 
     at_ms: int
     part: LoadPart
     start: Upload | None = None
-    """Describes the context to copy, and is set only on the first batch of a fork or of a restore
-    from the archive."""
+    """Says which context is being created, when this command is the first of a fork or of a restore
+    from the archive. It is None in all other commands."""
 
 
 CANCELLED = "cancelled"
-"""Takes the place of the backup's name while a shard removes the contexts of a cancelled
-restore."""
+"""A special value for the name of the backup being restored. It means that the restore was
+cancelled, and that the shard is deleting the contexts restored so far."""
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -144,15 +156,23 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     backup: str = ""
     is_running: bool = False
     incarnation_base: int = 0
-    """Each context has a number (its incarnation) that tells it from earlier contexts with the same
-    id: this base plus the log index of its creation. A restore sets the base from the clock, so
-    that no number from the old cluster is reused. Restored contexts get the base itself."""
+    """An offset that keeps the internal numbers of contexts unique after a backup is restored.
+
+    Ids can be reused, so each new context also gets a number, its incarnation: this offset plus the
+    Raft log index of its creation. A restored cluster has a new log, so the restore sets the offset
+    from the clock to avoid repeating old numbers. The restored contexts get the offset itself as
+    their number.
+    """
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):
-    """Close an empty shard to clients in order to restore a backup. It is refused if the shard's
-    counter of created contexts no longer equals `next_ordinal`. If `backup` is `CANCELLED`, the
-    command instead begins to undo an unfinished restore."""
+    """A command that starts restoring a backup into an empty shard, and closes the shard to
+    clients.
+
+    `next_ordinal` is the shard's counter of created contexts when the leader found it empty. The
+    command is refused if that counter has changed. If `backup` is `CANCELLED`, the command instead
+    starts to undo an unfinished restore.
+    """
 
     at_ms: int
     backup: str
@@ -163,12 +183,13 @@ class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-beg
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):
-    """Finish restoring a backup that was sent in `parts` batches, and open the shard to clients.
-    With `is_cancelled`, the shard also forgets which backup it was, so that a restore can start
-    afresh.
+    """A command that finishes restoring a backup, and reopens the shard to clients.
 
-    A replica must write its pending rows first, because restored contexts can be read only from the
-    database.
+    `parts` is the number of batches that were sent. If `is_cancelled` is set, the shard also
+    forgets the backup's name, so that it can be restored again from the start.
+
+    A replica must flush its pending writes before it applies this command, because restored
+    contexts can be read only from the database.
     """
 
     at_ms: int

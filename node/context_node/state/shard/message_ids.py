@@ -1,7 +1,9 @@
-"""Message ids: they make sure that a retry of an append never acts twice (H4).
+"""Recognises a retried append by the ids that the client gave its messages, so that they are not
+stored twice (promise H4 in docs/promises.md).
 
-The row of an id has the digests of the message's present and former revisions. Idempotency keys,
-which do the same for whole requests, are in `shard_state`.
+Each id is stored with a hash of the message's content. A streamed message also keeps the hashes of
+its earlier saves. Idempotency keys do the same job for whole requests, and are handled in
+`shard_state`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,7 +21,9 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 def known_rows(
     context: Context, messages: Sequence[PreparedMessage], found: Found
 ) -> dict[str, IdRow]:
-    """Return the stored rows of the ids in `messages` that the context has seen before."""
+    """Find out which of these messages the context already has, judging by their ids. Return what
+    is stored for each known id. `found` holds the rows that were read from the database for this
+    command."""
     return {
         message.id: row
         for message in messages
@@ -31,8 +35,12 @@ def known_rows(
 def first_result(
     tree: Tree, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow]
 ) -> CommandResult:
-    """Return the original result for a retried append. Raises `IdempotencyConflict` if known and
-    new ids are mixed, or if the content or order differs."""
+    """Return the result that an append got the first time, now that the client has retried it.
+    `rows` holds what is stored for its message ids.
+
+    Raises `IdempotencyConflict` if it is not an exact retry, because messages were added, changed
+    or reordered.
+    """
     revisions: list[IdRow] = []
     for message in messages:
         row = rows.get(message.id) if message.id is not None else None
@@ -64,9 +72,10 @@ def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
     return tree.parent(row.seq) == before.seq or (is_revised and before.seq < row.seq)
 
 
+# A save that sent only the new text uses two hashes: of the request, and of the resulting content.
 FORMER_MAX = 32
-"""For how many earlier saves of a streaming message a hash is kept, so that a late retry of such a
-save is recognised. A save that sent only the new text takes two hashes."""
+"""How many hashes of a streaming message's earlier saves are kept, so that a delayed retry of one
+of those saves is recognised."""
 
 DIGEST_BYTES = 16
 _FORMER = Struct(f">{DIGEST_BYTES}sQQ")
@@ -81,16 +90,20 @@ def is_id_digest(digest: bytes) -> bool:
 
 
 def with_former(digest: bytes, former: IdRow) -> bytes:
-    """Return the hashes to store for an updated message: its new `digest`, followed by the hashes
-    and results of its recent saves. A late retry of such a save is then recognised, and does not
-    bring back old content."""
+    """Build the hash field to store when a streaming message is updated.
+
+    It starts with `digest`, the hash of the new content. The hashes and results of recent saves
+    follow, taken from the previous row, `former`. They let us recognise a late retry of an older
+    save, which would otherwise bring back old content.
+    """
     last = _FORMER.pack(former.digest[:DIGEST_BYTES], former.version, former.estimate)
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
 
 
 def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
-    """Return a message's row with one more request hash: that of a save which sent only the new
-    text. A retry of that save is then recognised."""
+    """Return a copy of a streaming message's `row` that also remembers `delta_digest`, the hash of
+    a request that added text to the message. If that request is retried, the text is then not added
+    twice."""
     own, formers = row.digest[:DIGEST_BYTES], row.digest[DIGEST_BYTES:]
     digests = own + _FORMER.pack(delta_digest, row.version, row.estimate) + formers
     return IdRow(row.seq, row.version, row.estimate, digests[:DIGESTS_BYTES_MAX])

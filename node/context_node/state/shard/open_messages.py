@@ -1,10 +1,12 @@
-"""Tracks open messages, such as streaming answers, which an append with the same id replaces.
+"""Tracks *open* messages: unfinished ones, such as streaming answers, which a client can update by
+appending again with the same id.
 
-A message stays open until a save seals (finalizes) it or it times out. The newest message of a
-context does not time out, because a person may take days to approve a tool call in it.
+A message stays open until the client marks it as final or it times out. A chat's newest message
+never times out, because a person may take days to approve a tool call in it.
 
-Invariant: all rows from a context's first open message on are in memory (`Context.tail`), and
-archives and backups copy them with its record. So their number and size are limited.
+An open message and all messages after it are kept in memory (`Context.tail`). Backups and the
+archive also copy them along with the context's settings. That is why only a limited amount may be
+appended after an open message.
 """
 
 import msgspec
@@ -30,7 +32,8 @@ class OpenMessage(msgspec.Struct, array_like=True):
     revision: int = 0
     """The number of times that the message has been updated."""
     usage: TokenUsage | None = None
-    """The token usage that this message has added to the context's totals."""
+    """The billed token usage reported for this streaming message so far. It is already included in
+    the context's totals, so a later save must not count it again."""
     is_late: bool = False
     """Whether this answer arrived after the user's next message, and was placed before it in the
     window."""
@@ -38,8 +41,9 @@ class OpenMessage(msgspec.Struct, array_like=True):
     """Whether a snapshot of the window has been stored since this streaming message was last saved.
     If so, its next update must store a new snapshot."""
     has_cut_bounds: bool = False
-    """Whether the message has only upper bounds for the tokens that it would take if compaction
-    truncated it. This is the case after a save that sent only the new text."""
+    """Whether the token counts for truncated forms of this streaming message are only upper bounds.
+    Compaction uses those counts when it shortens a long message. A save that sends only the new
+    text may skip computing them exactly."""
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

@@ -1,7 +1,8 @@
 """Reconstructs earlier versions of a window, to show what a model saw when it answered.
 
-A snapshot is stored whenever a window is compacted or edited. Between snapshots it only grows at
-its end (W4), so any version is the last snapshot before it plus the messages appended since.
+A snapshot is stored whenever a window is compacted or edited. Between snapshots, a window only
+grows at its end (promise W4 in docs/promises.md). So any version can be rebuilt from the last
+snapshot before it and the messages appended since.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -30,16 +31,21 @@ from context_windows.window.ranges import Range
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
-"""(seq, body, info) of a message that was appended after a window was recorded."""
+"""A message that was appended after a snapshot of the window was taken, as (seq, JSON, role and
+token counts)."""
 
 
 class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A snapshot of a window after a compaction or another rewrite. The text of a summary or of
-    recalled quotes is stored only in the snapshot that introduced it."""
+    """A snapshot of a window, saved after it was compacted or edited, so that clients can later see
+    what the model saw.
+
+    To save space, the text of a summary or a quote is stored only in the first snapshot that
+    contains it.
+    """
 
     last_seq: int
-    """The context's newest seq when this snapshot of its window was taken. -1 marks the snapshot of
-    a restored context whose earlier windows are unknown."""
+    """The context's newest seq when this snapshot of its window was taken. The special value -1
+    means that the context was restored from the archive, and its earlier windows are unknown."""
     extents: list[Extent]
     forced: bool = False
     stable_seq: int = 0
@@ -47,20 +53,22 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewritten_version: int = 0
     why: Why = UNCHANGED
     head: int | None = None
-    """The seq at which the chat's active branch ended when this snapshot was taken, or None if that
-    was `last_seq`."""
+    """The seq of the last message on the chat's active branch when this window snapshot was taken.
+    None if that was also the chat's newest message."""
     base_version: int | None = None
-    """After a branch switch, the version of the past window from which this window was built."""
+    """When a chat switches branches, its new window is built from an earlier snapshot. In the
+    snapshot of that new window, this is the earlier one's version."""
     uncovered: tuple[Range, ...] = ()
-    """The ascending seq ranges that this snapshot of a window no longer represents, because their
-    summary included an erased message and was removed."""
+    """Erasing a message removes any summary of it from the saved snapshots of a window. These are
+    the sorted seq ranges that such summaries had covered in this snapshot."""
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
-    """The unfinished messages in the window, including any that were left out for being empty."""
+    """The seqs of the window's messages that were still streaming when this snapshot was taken.
+    This includes messages that had no content to show yet."""
     limits: Limits = Limits()
     """The budget and settings for which the window was built."""
     is_trimmed: bool = False
-    """Whether compaction had removed anything from the window."""
+    """Whether compaction had removed anything from the window by the time of this snapshot."""
 
     @property
     def head_seq(self) -> int:
@@ -75,8 +83,13 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 def rewrite_record(
     context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
-    """Encode a snapshot of the context's window at its current version, under the current `limits`.
-    Quotes from other contexts are left out."""
+    """Encode a snapshot of a context's current window. Quotes from other chats are left out.
+
+    Args:
+        limits: The context's current token budget and related settings.
+        why: What has changed in the window, and for what reason.
+        base_version: The version of the earlier snapshot that the window was built from, if any.
+    """
     version, window = context.meta.version, context.window
     trimmed_for = context.meta.window.trimmed_for
     own, stable_count = context.window_extents(), window.stable_count
@@ -126,9 +139,11 @@ def _open_seqs(context: Context) -> tuple[int, ...]:
 
 
 def restored_record(context: Context) -> bytes:
-    """Encode the snapshot that stands in for the earlier windows of a context restored from the
-    archive. Stored as version 0, it marks those windows as unknown, and holds the text of the
-    current summaries for later snapshots to refer to."""
+    """Encode the placeholder window snapshot for a context that was restored from the archive.
+
+    It is stored as version 0, and signals that the windows from before the restore are unknown. It
+    also holds the text of the current summaries, because later snapshots only refer to that text.
+    """
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, WithBody)
     ]
@@ -136,8 +151,8 @@ def restored_record(context: Context) -> bytes:
 
 
 def needed_versions(record: RewriteRecord) -> set[int]:
-    """Return the versions of the earlier window snapshots that hold the text of this snapshot's
-    summaries."""
+    """Return the versions of the older window snapshots that must be read along with `record`. They
+    are needed because a summary's text is stored only in the first snapshot that contains it."""
     return {
         extent.origin[0]
         for extent in record.extents
@@ -146,8 +161,8 @@ def needed_versions(record: RewriteRecord) -> set[int]:
 
 
 def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> list[Extent]:
-    """Return the contents of a window snapshot, with the text of its summaries filled in from
-    `others`. A summary is left out if an erasure that is still in progress has removed its text."""
+    """Return the layout of a window snapshot, with the text of its summaries filled in. That text
+    is stored only once, so it may have to come from the older snapshots in `others`."""
     bodies = {
         extent.origin: extent.body
         for other in others
@@ -159,6 +174,7 @@ def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> lis
         if isinstance(extent, WithBody) and extent.body is None
         else extent
         for extent in record.extents
+        # An erasure that is still in progress may have removed a summary's text already.
         if not isinstance(extent, WithBody) or extent.body is not None or extent.origin in bodies
     ]
 
@@ -190,11 +206,14 @@ def past_window(
 ) -> PastWindow:
     """Reconstruct a context's window as it was at `version`.
 
-    `rewrite` is the last snapshot up to that version, if any, and `extents` and `messages` are its
-    contents. `later` yields the messages appended after it, and is read only as far as needed.
+    Args:
+        rewrite: The last snapshot of the window at or before that version, if there is one.
+        extents: That snapshot's layout: its ranges of messages, and its summaries.
+        messages: The messages that the snapshot refers to, by seq.
+        later: The messages appended after the snapshot. They are read only as far as needed.
 
-    Raises `VersionGone` if a message has been updated since, because only its last revision is
-    stored.
+    Raises:
+        VersionGone: A message has been updated since, and its old content is no longer stored.
     """
     window = Window()
     newest = head = 0
@@ -223,8 +242,12 @@ def past_window(
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
-    """Return whether each message can be added to a window independently: it has no tool calls or
-    results, did not arrive out of order, and does not begin with a blank part."""
+    """Return whether all of these messages can be placed in a window without looking at their
+    neighbours.
+
+    That is not so for a message that has tool calls or results, arrived out of order, or begins
+    with blank content.
+    """
     for info in infos:
         parts = info.parts
         if not parts or parts[0].blank or info.precedes or not are_plain(parts):

@@ -1,11 +1,11 @@
 """Named policies, and the settings that a context gets from them.
 
-Each setting comes from the context's own requests, or else from its policy, or else from the
-cluster's defaults. Changing a policy writes to no context: each picks up the new values when it is
-next used.
+A value set on the context takes precedence over its policy's, which takes precedence over the
+cluster's default. Changing a policy does not update its contexts at once. Each picks up the new
+values when it is next used.
 
-The cluster-wide Raft group numbers a policy's versions (generations), and a shard accepts only
-newer ones. A policy that this release cannot parse acts as the default strategy.
+Policies are stored cluster-wide, and shards keep copies. Each change increments a policy's version
+number, its *generation*, so that a shard never replaces its copy with an older one.
 """
 
 from dataclasses import dataclass, field
@@ -45,7 +45,8 @@ from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 
 @dataclass(slots=True, eq=False)
 class Policy:
-    """A policy in a shard, with the number of contexts that refer to it."""
+    """A shard's in-memory copy of a named policy. `users` is the number of the shard's contexts
+    that use it."""
 
     record: PolicyRecord
     strategy: Strategy
@@ -67,7 +68,8 @@ encode_policy = record_encoder(StoredPolicy)
 policy_decoder = msgspec.msgpack.Decoder(StoredPolicy)
 
 _records = WeakValueDictionary[bytes, PolicyRecord]()
-"""Interns policy records by digest, so that all shards of a node share one object per policy."""
+"""A cache of policies, keyed by a hash of their content, so that all shards on a node share one
+object per policy."""
 
 
 def parse_policy(
@@ -89,7 +91,8 @@ def strategy_or_default(name: str, config: bytes) -> Strategy:
 
 
 def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
-    """The strategy of a context: its own, that of its named policy, or the default."""
+    """Return the compaction strategy that a context's policy specifies, looking up a named policy
+    in `policies`. Fall back to the default strategy if there is none."""
     if spec.ref is not None:
         return policies[spec.ref].strategy if spec.ref in policies else DEFAULT_STRATEGY
     if spec.strategy is None:
@@ -117,7 +120,8 @@ def policy_preamble(ref: str | None, tokenizer: str, policies: dict[str, Policy]
 
 
 def default_policy(policies: dict[str, Policy]) -> Policy | None:
-    """The policy marked `default`; the older one if there are two."""
+    """Return the policy that is marked as the default, or None. If several are marked, the oldest
+    wins."""
     marked = [
         policy
         for policy in policies.values()
@@ -129,12 +133,17 @@ def default_policy(policies: dict[str, Policy]) -> Policy | None:
 
 
 def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[str, Sizes]) -> bool:
-    """Store a shard's copy of a policy if it is newer, or add token counts to the existing copy.
-    Return whether anything changed. Raises `Unavailable` if `sizes` lacks a tokenizer in use."""
+    """Update a shard's `policies` with `record`, unless the shard has a newer version. Return
+    whether anything changed.
+
+    `sizes` maps each tokenizer to the token counts of the policy's instructions and tools. Raises
+    `Unavailable` if it lacks a tokenizer that the policy's contexts use.
+    """
     present = policies.get(record.name)
     if present is None:
         policies[record.name] = parse_policy(record, 0, dict(sizes))
         return True
+    # A copy of the same generation can only add counts for further tokenizers.
     if present.record.generation >= record.generation:
         if present.record.generation > record.generation or sizes.keys() <= present.sizes.keys():
             return False
@@ -150,8 +159,9 @@ def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[s
 
 
 def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int) -> Policy:
-    """Return the updated policy with its next generation number, or `present` if nothing has
-    changed."""
+    """Return the policy to store when a client saves `record`, with its timestamps set and its
+    version number incremented. `present` is the existing policy of that name, if any, and is
+    returned as it is if nothing has changed."""
     old = present.record if present is not None else None
     created = old.created_at_ms if old is not None and not old.deleted else clock_ms
     generation = old.generation if old is not None else 0
@@ -163,8 +173,8 @@ def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int)
 
 
 def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
-    """Return the policy marked as deleted, so that no further context can refer to it. Raises
-    `PolicyNotFound`."""
+    """Return a copy of the policy `present` that is marked as deleted, so that no more contexts can
+    start using it. Raises `PolicyNotFound` if it is None or already deleted."""
     if present is None or present.record.deleted:
         raise PolicyNotFound(f"There is no policy {name!r}.", name=name)
     old = present.record
@@ -174,8 +184,11 @@ def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
 
 
 def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
-    """The configuration of a new context. Raises `PolicyNotFound`, `PolicyDeleted`,
-    `Unprocessable`."""
+    """Build a new context's settings from the request, its policy and the defaults.
+
+    Raises `PolicyNotFound` or `PolicyDeleted` if the requested policy cannot be used, and
+    `Unprocessable` if the settings are invalid.
+    """
     defaults = command.defaults
     spec = command.policy
     if spec is None:
@@ -218,7 +231,8 @@ def _first_sources(command: PutConfig, *, names_policy: bool) -> Sources:
 
 
 def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
-    """Return `config` with the budget and the ratios that its policy has now."""
+    """Return a context's settings, updated with its policy's current token budget and compaction
+    thresholds. Values that were set on the context itself take precedence."""
     if (sources := config.sources) is None:
         return config
     policy = policies.get(config.policy.ref or "")
@@ -240,7 +254,8 @@ def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
 
 
 def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
-    """Return the policy that a context has named, or else the present default policy."""
+    """Return the policy that a context should use now: the one that a client chose for it, or
+    otherwise the current default policy."""
     if not config.follows_default:
         return config.policy
     default, old = _default_spec(None, policies), policies.get(config.policy.ref or "")
@@ -249,8 +264,9 @@ def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
 
 
 def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
-    """Bring a context's configuration up to date: switch to the current default policy if the
-    context has chosen none, and take over the policy's current budget and ratios."""
+    """Return a context's settings, updated for any changes to policies. A context that never chose
+    a policy moves to the current default one. The token budget and compaction thresholds are then
+    refreshed from its policy."""
     return with_policy(replace(config, policy=followed_spec(config, policies)), policies)
 
 
@@ -268,8 +284,8 @@ def retaining_policy(
 
 
 def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
-    """Return when the retention that a context inherits from a policy last changed, or 0 if never.
-    A grace period before purging starts at that time."""
+    """Return when a policy change last affected how long a context is kept, in Unix milliseconds,
+    or 0 if none has. The context gets a grace period from that time before it can expire."""
     if not config.follows_default:
         named = policies.get(config.policy.ref or "")
         return named.record.retention_since_ms if named else 0
@@ -284,13 +300,14 @@ def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
 def _ratios(
     sources: Sources, record: PolicyRecord | None, derived: float
 ) -> tuple[float | None, float | None]:
-    """Return the shares of the budget at which compaction starts (trigger) and stops (target).
+    """Return a context's (trigger, target) ratios: the fractions of its token budget at which
+    compaction starts and stops.
 
-    Each comes from the request, or else the policy, or else the cluster. The target never comes
-    from further down that list than the trigger. An inherited target is ignored unless it is below
-    the trigger, or below `derived` if no trigger is set.
+    Values set on the context take precedence over those of the policy (`record`), and then come the
+    cluster's defaults. `derived` is the trigger that applies if none of them sets one.
     """
     trigger, target = sources.trigger_ratio, sources.target_ratio
+    # The target is never inherited from a source with lower precedence than the trigger's.
     if trigger is not None:
         return trigger, target
     policy_trigger = record.trigger_ratio if record is not None else None
@@ -303,6 +320,7 @@ def _ratios(
         if policy_target is None and policy_trigger is None
         else policy_target
     )
+    # An inherited target is ignored unless it is below the trigger.
     limit = derived if trigger is None else trigger
     return trigger, target if target is not None and target < limit else None
 
@@ -334,9 +352,12 @@ def _first(*values: Any) -> Any:
 def changed_configs(
     meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
 ) -> tuple[Config, Config | None]:
-    """Apply a command's settings to a context's configuration. Return the configuration to use now,
-    and the permanent one if temporary settings override it (otherwise None). Raises
-    `PolicyNotFound`, `PolicyDeleted` or `Unprocessable`."""
+    """Work out a context's settings after a command, and return them as (effective, permanent).
+
+    A request can override settings temporarily. The second value holds the settings to return to
+    afterwards, and is None if nothing is overridden. Raises `PolicyNotFound`, `PolicyDeleted` or
+    `Unprocessable` for invalid settings.
+    """
     own = meta.overridden or meta.config
     # Only a new reference is checked, because a context may keep a deleted policy.
     if command.policy is not None and command.policy not in (own.policy, meta.config.policy):
@@ -352,9 +373,11 @@ def changed_configs(
 
 
 def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
-    """Return a configuration updated with a command's settings. Omitted settings keep their values,
-    except that a new model brings its own budget and tokenizer where these were never set
-    explicitly."""
+    """Return the settings `old`, updated with those in a command.
+
+    Settings that the command omits keep their values. However, a change of model also changes the
+    budget and the tokenizer, unless those were set explicitly.
+    """
     target = old.target_ratio if command.target_ratio is None else command.target_ratio
     defaults = command.defaults
     # Repeating the model's alias without `model_family` keeps the known model.
@@ -420,8 +443,11 @@ def _checked(config: Config, policies: dict[str, Policy]) -> Config:
 
 
 def changed_metadata(old: bytes, command: PutConfig) -> bytes:
-    """Return a context's metadata after a PUT: the command's metadata, or else `old`, with any
-    missing default fields added. Raises `TooLarge` if the defaults make it too large."""
+    """Return a context's metadata after a PUT request.
+
+    If the request has metadata, it replaces `old`. Any fields of `command.default_metadata` that
+    are missing are then added. Raises `TooLarge` if they make the result too large.
+    """
     metadata = old if command.metadata is None else command.metadata
     if command.default_metadata is None:
         return metadata
@@ -443,7 +469,8 @@ def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
 
 
 def merge_patch(target: bytes, patch: bytes) -> bytes:
-    """RFC 7396 merge of two JSON objects, as compact JSON."""
+    """Apply a JSON merge patch (RFC 7396) to the JSON object `target`, and return the result as
+    compact JSON."""
     return encode_json(merged(msgspec.json.decode(target), msgspec.json.decode(patch)))
 
 

@@ -1,7 +1,9 @@
-"""Stores and changes a context's preamble: its instructions and tools.
+"""Stores and changes a context's *preamble*: the system instructions and tool definitions that are
+sent with every window.
 
-A preamble is large and rarely changes, so it is stored apart from the context's record, which has
-only its `PreambleInfo`. The leader counts its tokens, because the state machine has no tokenizer.
+A preamble is large and rarely changes, so it has its own database row. The context's main row has
+only its hash and token counts. The leader does the counting in advance, because no tokenizer is
+available while a Raft command is applied.
 """
 
 import msgspec
@@ -17,19 +19,23 @@ decode_preamble = msgspec.msgpack.Decoder(Preamble).decode
 
 
 class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The hash and token counts of the instructions and tools for which a window was last
-    compacted."""
+    """The hash and token counts of the system instructions and tool definitions that are sent with
+    a context's window."""
 
     digest: bytes = b""
     sizes: Sizes = Sizes()
     version: int | None = 0
-    """The context version at which these instructions and tools took effect. It is None only while
-    the command that changes them is being applied."""
+    """The context's version at which its current system instructions and tool definitions took
+    effect. It is None only briefly, while a command that changes them is being applied."""
 
 
 class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
-    """A change to a context's instructions and tools, where None keeps a value. `digest` and
-    `sizes` describe the result, counted with `tokenizer`."""
+    """An update to a context's system instructions and tool definitions. If `instructions` or
+    `tools` is None, that value stays as it is.
+
+    `digest` is the hash of both after the update, and `sizes` has their token counts under
+    `tokenizer`.
+    """
 
     instructions: bytes | None
     tools: bytes | None
@@ -42,8 +48,12 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
 def changed_preamble(
     old: Preamble, old_tokenizer: str, change: PreambleChange | None, tokenizer: str
 ) -> Preamble:
-    """Return a context's own instructions and tools after a PUT. Raises `Stale` if they or the
-    tokenizer have changed since the leader counted them."""
+    """Apply `change` to a context's system instructions and tool definitions, and return the
+    result.
+
+    The leader counted their tokens when it prepared the change. Raises `Stale` if those counts no
+    longer hold, because the text or the tokenizer has changed since.
+    """
     if change is None:
         if old and tokenizer != old_tokenizer:
             raise not_counted()

@@ -22,8 +22,9 @@ RETENTION_MS_MAX: Final = 100 * 365 * 86_400_000
 forever."""
 
 WATCH_MS: Final = 10 * 60_000
-"""How often the leader writes its current time to the Raft log, while any context can expire. A gap
-in these entries reveals an outage, after which expiry is suspended."""
+"""The interval at which a shard's leader writes its current time to the Raft log, if any context
+has a retention period. A gap between these entries reveals an outage, which must not cause idle
+contexts to be deleted."""
 
 GAP_MS: Final = 3 * WATCH_MS
 """The leader regularly writes its time to the Raft log. If two such times are further apart than
@@ -40,19 +41,21 @@ class RetentionState(msgspec.Struct, frozen=True, array_like=True):
     """How long idle contexts are kept if neither they nor their policy say so, such as `30d`. Empty
     if the cluster has no default."""
     watched_at_ms: int = 0
-    """The time in the leader's last periodic log entry, by which outages and clock jumps are
-    detected. 0 while no context can expire."""
+    """The leader regularly writes its time to the Raft log, so that outages and clock jumps can be
+    detected. This is the last time that it wrote, or 0 while no context can expire."""
     held_at_ms: int = 0
-    """The time of the last restore, outage or jump of the clock."""
+    """The time of the last restore, outage or clock jump. Such events make contexts look idle, so
+    expiry is suspended for a while afterwards."""
 
     def is_plausible(self, now_ms: int) -> bool:
-        """Return whether `now_ms` is close enough to the last logged time to rule out an outage or
-        a clock jump."""
+        """Return whether `now_ms` is close to the time that the leader last wrote to the Raft log.
+        If it is not, there has been an outage or a clock jump."""
         return abs(now_ms - self.watched_at_ms) <= GAP_MS
 
     def held_until_ms(self, duration_ms: int) -> int:
-        """Return until when expiry is suspended after a restore, outage or clock jump, for contexts
-        with this retention."""
+        """Return the time at which contexts may expire again after the last restore, outage or
+        clock jump. The pause lasts for their retention period, `duration_ms`, but no more than a
+        day."""
         return self.held_at_ms + min(duration_ms, HOLD_MS)
 
 
@@ -67,8 +70,9 @@ class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retentio
 
 
 class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/1"):
-    """Expire all idempotency keys older than `before_ms`, and delete their rows for the contexts
-    numbered `first` to `last`."""
+    """A command that expires all of a shard's idempotency keys from before `before_ms`. It also
+    deletes their rows for one batch of contexts: those whose database keys run from `first` to
+    `last`."""
 
     at_ms: int
     before_ms: int
@@ -77,9 +81,12 @@ class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/
 
 
 def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
-    """Return a shard's retention state after the leader's periodic time entry. If the previous
-    entry is too far off, as after an outage or a clock jump, the expiry of contexts is
-    suspended."""
+    """Apply the heartbeat command with which the leader regularly logs its time, and return the new
+    retention state.
+
+    A large gap since the previous heartbeat means an outage or a clock jump. The expiry of idle
+    contexts is then suspended for a while.
+    """
     # Use the leader's time, because the shard's clock stays ahead once a wrong clock has advanced
     # it.
     now_ms = command.at_ms
@@ -89,14 +96,15 @@ def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
 
 
 def held(state: RetentionState, now_ms: int) -> RetentionState:
-    """Return the retention state with expiry suspended from `now_ms`, as is needed after a
-    restore."""
+    """Return a copy of `state` in which the expiry of idle contexts is paused, starting at
+    `now_ms`. This keeps restored contexts from being deleted as idle straight away."""
     return RetentionState(state.default, state.watched_at_ms, max(state.held_at_ms, now_ms))
 
 
 @lru_cache(maxsize=1024)
 def retention_ms(retention: str) -> int | None:
-    """The duration of a retention; None for `FOREVER`, and for any text that is no duration."""
+    """Convert a retention period such as "30d" to milliseconds. Return None, meaning no expiry, for
+    "forever" and for any invalid value."""
     if not re.fullmatch(STORED_RETENTION_PATTERN, retention):
         return None
     total_ms = 1000 * parse_duration_s(retention)

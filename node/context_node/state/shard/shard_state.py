@@ -1,8 +1,11 @@
-"""The state of a shard in memory, and the helpers that its commands share.
+"""The in-memory state of a shard, with the helper methods that are used to apply Raft commands to
+it.
 
-Invariants: every change to a context is queued in `changes` for the database. How a window is
-compacted depends only on the log. So does whether an idempotency key has expired, regardless of
-when a replica deletes its row (W5).
+Every change to a context must be queued in `ShardState.changes`, so that it reaches the database.
+
+All replicas must reach the same state, so every decision here depends only on the Raft log (promise
+W5 in docs/promises.md). For example, whether an idempotency key has expired does not depend on
+whether this replica has deleted its row yet.
 """
 
 from collections.abc import Sequence
@@ -56,7 +59,8 @@ from context_windows.window.ranges import Range, merged
 from context_windows.window.window import Window
 
 KEYS_PER_SWEEP = 32
-"""A context's expired idempotency keys are deleted each time that it gets this many new keys."""
+"""Expired idempotency keys are deleted in batches. A context triggers that cleanup once for every
+this many new keys."""
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
@@ -71,40 +75,48 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     kind: str
     context_id: str
     first_seq: int = 0
-    """The seq of the first message in `bodies`, or of the erased one."""
+    """The seq of the first message that the command appended or updated. For an erasure, it is the
+    seq of the erased message."""
     bodies: Sequence[bytes] = ()
     """The JSON of each message that the command has appended or updated."""
     compacted: bool = False
-    """Whether the command compacted the window, or otherwise changed it before its end."""
+    """Whether the command changed what was already in the window, as compaction does, instead of
+    only adding to its end."""
     forced: bool = False
-    """Whether messages were evicted only to stay within the budget (W1), although the policy would
-    have kept them."""
+    """Whether messages that the policy would have kept had to be evicted to keep the window within
+    its token budget."""
     # Metrics do not count this as a compaction.
     over_budget: bool = False
     """Whether the window still exceeds its budget, because none of its remaining messages may be
     removed."""
     grown: bool = False
-    """Whether the first message in `bodies` is an update of an existing message."""
+    """Whether the first message that this event reports is an update of an existing one, such as a
+    streaming answer, rather than a new message."""
     is_delta: bool = False
-    """Whether the message was updated by a text delta."""
+    """Whether this event comes from a request that sent only the new text of a streaming message,
+    rather than the whole message."""
     metadata: bytes = b""
-    """For a `metadata` event, the message's complete metadata after the patch, as JSON."""
+    """If the event reports an edit to a message's metadata, the complete new metadata as JSON."""
     is_withdrawal: bool = False
-    """Whether the command removed quotes from the user's other chats, for example after an erasure
-    there. Their old bytes must then be wiped from disk too."""
+    """Whether the command removed text that this context's window had quoted from another chat, for
+    example because the original was erased. If so, leftover copies of that text must be wiped from
+    disk too."""
 
 
 CommandOutcome = tuple[CommandResult, Event | None]
-"""What applying a command gives. The result is for the client that sent the command; an error is a
-result too. The event is for the subscribers of the context; None if there is nothing to report."""
+"""The outcome of applying a Raft command, as (result, event). The result, which may be an error,
+goes to the client that sent the command. The event goes to the context's subscribers, and is None
+if there is nothing to report."""
 
 
 class ShardState:
     """The replicated state of one shard.
 
-    `contexts` holds the loaded contexts. The caller loads those that a command names before
-    applying it, so a missing context does not exist. `clock_ms` is the newest command time;
-    `next_ordinal` numbers the contexts that are created.
+    `contexts` holds only the contexts that are in memory. The caller must load a command's context
+    before applying the command, or it will be treated as nonexistent.
+
+    `clock_ms` is the shard's clock: the latest timestamp of any applied command. `next_ordinal` is
+    the database key that the next new context will get.
     """
 
     def __init__(self, *, clock_ms: int = 0, next_ordinal: int = 1) -> None:
@@ -112,41 +124,51 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """If the shard's clock, or that of a restored backup, was once wrongly ahead, the latest
-        time that it showed. Erasures record it, so that they count as newer than backups with such
-        future dates."""
+        """The furthest that a wrong clock is known to have run into the future, in Unix
+        milliseconds, or 0 if none has.
+
+        Backups made under that clock have future dates. Each erasure is logged with this value, so
+        that a restore can still tell that the erasure came after them.
+        """
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
         """The cluster's nodes and settings. Only the cluster-wide Raft group uses this."""
         self.erasures: dict[tuple[str, int], None] = {}
-        """The purged contexts that must still be deleted from the archive, oldest first. Each is
-        (id, the number that tells apart contexts with that id)."""
+        """The permanently deleted contexts whose copies must still be removed from the archive,
+        oldest first. The dict serves as an ordered set of (context id, unique creation number)
+        pairs."""
         self.withdrawals: dict[int, Withdrawal] = {}
         """The pending tasks to remove erased or hidden text from the other chats that quoted it, by
         the index of the log entry that created each task."""
         self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """A search across a user's chats is refused if it began before this log index, because it
-        may have found text that was erased since. Users with a recent erasure have their own index
-        in `withdrawn_indexes`."""
+        """Keeps a slow search across a user's chats from quoting text that has been erased in the
+        meantime. Results are refused if their search began before this Raft log index.
+
+        This is the shard-wide default. Users with a recent erasure have their own cutoff in
+        `withdrawn_indexes`.
+        """
         self.erased_messages = 0
         """The number of message erasures so far. A backup uses it to detect new erasures."""
         self.archive_id = ""
         """The id of the archive that the shard copies to, or empty if it never had one."""
         self.archive_epoch = 0
-        """The number of archives that the shard has used. Progress recorded for an earlier archive
-        is ignored."""
+        """A counter that goes up whenever the shard is pointed at a different archive database.
+        Each context stores it with its archiving progress, so that progress made with a previous
+        archive is ignored."""
         self.has_trimmed = False
         """Whether any archived messages were deleted from the nodes, so that the archive has the
         only copy."""
         self.restore = RestoreProgress()
         self.uploads: dict[bytes, Upload] = {}
-        """The uploads that have not ended, by name."""
+        """The file uploads, forks and restores that are in progress in this shard, keyed by their
+        ids."""
         self.retention = RetentionState()
         self.keys_since_ms = 0
         """Idempotency keys from before this time are forgotten in all contexts."""
         self.reports = b""
-        """The concatenated hashes of the idempotency keys of recent usage reports."""
+        """Remembers which reports of token usage were counted recently, so that a retry is not
+        counted twice. It holds the hashes of their idempotency keys, concatenated."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 
@@ -170,9 +192,11 @@ class ShardState:
     def known_key(
         self, context: Context, use: KeyUse | None, rules: Rules, found: Found
     ) -> CommandResult | None:
-        """The result of the first command with this idempotency key. None if the key is new, not
-        among the newest `rules.keys_max` of the context, or older than `rules.keys_ttl_ms`. Raises
-        `IdempotencyConflict`."""
+        """If a request is a retry, return the result that is stored under its idempotency key
+        (`use`). Return None if the key is absent, new or expired.
+
+        Raises `IdempotencyConflict` if the key was used for a different request.
+        """
         if use is None or (row := context.fresh_keys.get(use.key) or found.key) is None:
             return None
         # Replicas delete expired keys at different times, so finding the row is not enough (W5).
@@ -208,9 +232,12 @@ class ShardState:
             self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
-        """Update the counts of contexts per named policy when a context moves from policy `old` to
-        `new`. Also register the context's `tokenizer` with `new`, so that the policy's future
-        instructions are counted with it."""
+        """Record that a context has moved from the named policy `old` to `new`, by updating each
+        policy's count of contexts.
+
+        The context's `tokenizer` is also noted on the new policy, so that instructions added to
+        that policy later get a token count for it.
+        """
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
             self.changes.touch_policy(self.policies[new].record)
@@ -222,19 +249,24 @@ class ShardState:
                 self.changes.touch_policy(self.policies[name].record)
 
     def preamble(self, config: Config, own: Preamble) -> Preamble:
-        """The instructions and tools that a model gets: a context's `own`, else its policy's."""
+        """Return the system instructions and tool definitions to send to the model. Those set on
+        the context (`own`) take precedence over those of its policy."""
         return own.over(policy_preamble(config.policy.ref, config.tokenizer, self.policies))
 
     def checked_preamble(self, config: Config, own: Preamble = NO_PREAMBLE) -> Preamble:
-        """Return the instructions and tools for a new configuration. Raises `BudgetTooSmallError`
-        if they leave no room for messages, or `Unavailable` if the policy's tokens are not counted
-        yet."""
+        """Return the system instructions and tools that a context would use under `config`, after
+        checking that they fit. `own` holds those set on the context itself.
+
+        Raises `BudgetTooSmallError` if they leave no room for messages. Raises `Unavailable` if the
+        policy's instructions have no token count for the context's tokenizer yet.
+        """
         preamble = self.preamble(config, own)
         check_room(preamble.sizes, config.token_budget)
         return preamble
 
     def set_preamble(self, context: Context, own: Preamble) -> None:
-        """Set a context's own instructions and tools. The caller must call `touch` afterwards."""
+        """Set the system instructions and tool definitions of a context. The caller must call
+        `touch` afterwards, so that the context is saved."""
         if own != context.preamble:
             context.preamble = own
             context.meta.rows.preamble_revision = context.meta.revision + 1
@@ -242,8 +274,8 @@ class ShardState:
             self.changes.pending_bytes += len(own.instructions) + len(own.tools)
 
     def plan(self, context: Context, rules: Rules) -> Plan:
-        """Return the budget and strategy for compacting a context's window, after applying any
-        update of its policy."""
+        """Return the budget and strategy for compacting a context's window. If the context's policy
+        has changed, its settings are updated first."""
         if plan := self.kept_plan(context, rules):
             return plan
         meta, ref = context.meta, context.meta.config.policy.ref
@@ -254,7 +286,8 @@ class ShardState:
         return plan
 
     def kept_plan(self, context: Context, rules: Rules) -> Plan | None:
-        """Return the context's cached compaction plan, or None if it is missing or out of date."""
+        """Return the cached budget and strategy for compacting a context's window, or None if they
+        must be recomputed."""
         plan = context.plan
         if plan is None or self.follows_newer_policy(context):
             return None
@@ -262,8 +295,8 @@ class ShardState:
         return plan if (plan.items_max, plan.revision) == wanted else None
 
     def live_plan(self, context: Context, rules: Rules) -> Plan:
-        """Return the compaction plan that the next command will use, without changing the
-        context."""
+        """Return the budget and strategy for compacting a context's window under the latest version
+        of its policy. This does not modify the context."""
         meta = self.live_meta(context)
         return self.build_plan(meta.config, messages_budget(meta), rules)
 
@@ -278,13 +311,14 @@ class ShardState:
         )
 
     def needs_refill(self, context: Context) -> bool:
-        """Whether the window has lost messages that the present settings might keep."""
+        """Return whether messages that were evicted from the window might fit again under the
+        context's current settings, for example because its budget has grown."""
         trimmed_for = context.meta.window.trimmed_for
         return trimmed_for is not None and self.limits(context).outgrows(trimmed_for)
 
     def live_meta(self, context: Context) -> ContextMeta:
-        """Return a context's settings and counters. If its policy has changed, return a copy with
-        the new values."""
+        """Return a context's settings and counters as they are under the latest version of its
+        policy. The context itself is not modified."""
         if not self.follows_newer_policy(context):
             return context.meta
         meta = context.meta.copy()
@@ -297,8 +331,9 @@ class ShardState:
         adopt_preamble(meta, self.preamble(meta.config, own))
 
     def needs_settings(self, context: Context) -> bool:
-        """Return whether the leader must reapply a context's settings before using it, because the
-        default policy has changed or evicted messages may fit again."""
+        """Return whether the leader must refresh a context's settings and window before using it.
+        This is needed if a different policy has become its default, or if a change such as a larger
+        budget may let evicted messages return."""
         return self.has_new_default(context) or self.needs_refill(context)
 
     def has_new_default(self, context: Context) -> bool:
@@ -308,8 +343,8 @@ class ShardState:
         return followed_spec(config, self.policies) != config.policy
 
     def build_plan(self, config: Config, budget: int, rules: Rules) -> Plan:
-        """Build the compaction plan for a configuration. `budget` is the number of tokens available
-        for messages."""
+        """Turn a context's settings into the strategy and thresholds for compacting its window.
+        `budget` is the number of tokens available for messages."""
         strategy = strategy_for(config.policy, self.policies)
         trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
         revision = rules.compaction_revision
@@ -329,8 +364,11 @@ class ShardState:
     def create(
         self, index: int, context_id: str, config: Config, own: Preamble = NO_PREAMBLE
     ) -> Context:
-        """Create an empty context with its `own` instructions and tools. The log `index`
-        distinguishes it from earlier contexts with the same id."""
+        """Create an empty context, and add it to the shard.
+
+        `own` holds its system instructions and tools. `index` is the command's Raft log index,
+        which is used to tell this context apart from earlier ones with the same id.
+        """
         meta = ContextMeta(
             incarnation=self.restore.incarnation_base + index,
             config=config,
@@ -350,8 +388,11 @@ class ShardState:
         return context
 
     def existing(self, command: ContextCommand, incarnation: int | None = None) -> Context:
-        """Return the context that a command names. Raises `ContextNotFound` if it is missing, or if
-        `incarnation` belongs to another context with the same id."""
+        """Return the context that a command is addressed to, or raise `ContextNotFound`.
+
+        Pass `incarnation`, the unique number that a context gets at its creation, to also reject a
+        context that has been deleted and recreated under the same id.
+        """
         context = self.contexts.get(command.context_id)
         if context is None or incarnation not in (None, context.meta.incarnation):
             raise not_found(command.context_id)
@@ -360,10 +401,13 @@ class ShardState:
     def settle(
         self, context: Context, rules: Rules, *, is_changed: bool, must_compact: bool
     ) -> Event | None:
-        """Finish a change to a context's settings or metadata, and increment its revision.
+        """Finish a command that changed a context's settings or metadata: compact the window if
+        needed, and queue the context to be saved. Return an event for subscribers if the window has
+        changed.
 
-        The window is compacted if `must_compact` is set or its policy was updated. `is_changed`
-        says that the command has already changed the window.
+        Args:
+            is_changed: Whether the command has already changed the window.
+            must_compact: Whether to run compaction even if the context's policy is unchanged.
         """
         outcome = NOTHING
         is_changed |= self.leave_scope(context)
@@ -384,9 +428,12 @@ class ShardState:
         return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
 
     def leave_scope(self, context: Context) -> bool:
-        """Remove a window's quotes from other chats if the context may no longer read those chats,
-        as after a change of its user or policy. Return whether the window has changed, in which
-        case the caller must call `note_rewrite`."""
+        """Remove the text that a window quotes from other chats, if its context has lost access to
+        them. This happens when the context gets a different user or policy.
+
+        Return True if anything was removed. The caller must then save a snapshot of the window with
+        `note_rewrite`.
+        """
         meta, window = context.meta, context.window
         if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
             return False
@@ -413,11 +460,11 @@ class ShardState:
 
         Args:
             outcome: What compaction has removed.
-            command: The reason to report for any other change, such as "pin".
+            command: The cause to report for changes that compaction did not make, such as "pin".
             base_version: The version of the earlier snapshot from which the window was built.
-            changed_seq: The first seq after a change that comparing the old and new message
-                ranges would miss, such as an updated message.
-            hidden: The messages that the command has removed because they are hidden.
+            changed_seq: Treat the window as changed from this seq on, even if it lists the same
+                messages as before. This is needed after a message's content was updated.
+            hidden: The messages that the command has removed because a user hid them.
             is_trimmed: Whether the command itself has left out messages for lack of room.
             margin: By how many tokens the budget may grow before evicted messages return.
         """
@@ -455,8 +502,8 @@ class ShardState:
     def record_window(
         self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
     ) -> None:
-        """Store a snapshot of the current window, so that clients can read it later with
-        `at_version`."""
+        """Save a snapshot of the context's current window, so that clients can later ask what it
+        contained at this version."""
         for opened in context.meta.opened:
             opened.is_recorded = True
         record = rewrite_record(context, self.limits(context), why, base_version)
@@ -464,10 +511,12 @@ class ShardState:
         self.changes.add_rewrite(context, context.meta.version, record)
 
     def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
-        """Return when a context expires unless it is written to, or None if it never does.
+        """Return the time at which a context will expire if nobody writes to it, or None if it is
+        kept forever.
 
-        Set `is_applying` when applying a purge from the log. A context created by release 0.2 is
-        then judged by that release's rules, so that old and new replicas agree.
+        Pass `is_applying=True` when calling this from a Raft command. Contexts created by release
+        0.2 are then judged by that release's rules, so that old and new replicas agree during an
+        upgrade.
         """
         own, is_old = meta.overridden or meta.config, meta.config.sources is None
         if is_old and is_applying:
@@ -498,13 +547,14 @@ class ShardState:
         return max(meta.updated_at_ms + duration_ms, held_ms, grace_ms)
 
     def has_expired(self, meta: ContextMeta, now_ms: int, *, is_applying: bool = False) -> bool:
-        """Whether a context's retention has ended at the leader's time `now_ms`."""
+        """Return whether a context has been idle for so long that it should be deleted. `now_ms` is
+        the leader's time. Pass `is_applying=True` when calling this from a Raft command."""
         expires_at_ms = self.expires_at_ms(meta, is_applying=is_applying)
         return expires_at_ms is not None and expires_at_ms <= now_ms
 
     def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
-        """Add the audit event for purging a context, or for erasing its message `seq`. A restore
-        uses these events to repeat erasures."""
+        """Write to the audit log that message `seq` was erased, or the whole context if `seq` is 0.
+        These entries are also used to erase the data again after an older backup is restored."""
         meta = context.meta
         event = AuditEvent(
             self.clock_ms,
@@ -520,8 +570,8 @@ class ShardState:
         self.changes.audit.append((event, context.id))
 
     def touch(self, context: Context) -> None:
-        """Increment the context's revision, update its time, and queue its record for the next
-        flush."""
+        """Mark a context as modified: increment its change counter, set its update time, and queue
+        it to be saved."""
         context.meta.revision += 1
         context.meta.updated_at_ms = self.clock_ms
         self.changes.touch(context)

@@ -1,9 +1,10 @@
 """Tracks which chats quote each other. A window may quote relevant messages from the same user's
-other chats, and an erasure must find those quotes.
+other chats, and erasing a message must remove those quotes too.
 
-Invariants: a context is permanently marked (`Sharing.shared_in`) before its text is read for
-another context. A quote exists only in the other context's current window, never in a past window,
-a fork, a backup or the archive. docs/design/erasure.md has the reasons.
+Two rules make the quotes easy to find. First, a context is permanently flagged
+(`Sharing.shared_in`) before any other chat may read its text. Second, quotes exist only in current
+windows. They are never copied into window snapshots, forks, backups or the archive. See
+docs/design/erasure.md for the reasons.
 """
 
 from hashlib import sha256
@@ -27,20 +28,21 @@ _PROFILE, _DIGEST_CHARS = "profile_", 32
 
 
 class RecallScope(msgspec.Struct, frozen=True, array_like=True):
-    """A set of contexts that may recall each other's messages, usually one user's chats. They
-    belong to one tenant, and have the same `value` in the metadata field `key`."""
+    """A group of contexts that may quote each other's messages, usually one user's chats. They
+    belong to the same tenant, and their metadata field `key` has the same `value`, such as `"user":
+    "ann"`."""
 
     tenant: str
-    """The prefix of context ids that identifies the tenant. If the prefixes of several API keys
-    match, this is the longest."""
+    """The context id prefix of the tenant that owns this group of chats. If the prefixes of several
+    API keys match a chat's id, the longest is used."""
     key: str
     value: str
-    """The value, such as a user id, that all contexts in the group have in their metadata field
-    `key`, as text."""
+    """The metadata value that all chats in this group have in common, such as a user id. A number
+    is converted to text."""
 
     def has(self, metadata: bytes) -> bool:
-        """Return whether a context with this metadata belongs to the scope. The tenant is not
-        checked."""
+        """Return whether a context with this metadata belongs to this group of chats, for example
+        because it has the same user id. The caller must check the tenant."""
         return scope_value(metadata, self.key) == self.value
 
     @property
@@ -49,12 +51,14 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def profile_id(self) -> str:
-        """The id of the context that stores the remembered facts about this scope's user."""
+        """The id of the special context that stores the facts remembered about the user who owns
+        this group of chats."""
         return self.tenant + _PROFILE + self.digest
 
 
 def is_profile(context_id: str) -> bool:
-    """Return whether an id has the form used for contexts that store a user's profile."""
+    """Return whether an id has the form used for a profile: a special context that stores the facts
+    remembered about a user."""
     return context_id[:-_DIGEST_CHARS].endswith(_PROFILE)
 
 
@@ -75,23 +79,28 @@ def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
 
 
 class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """Records whether a context quotes other contexts through recall, or is quoted by them."""
+    """Tracks whether a context quotes messages from the same user's other chats, and whether they
+    quote it."""
 
     shared_in: tuple[RecallScope, ...] = ()
-    """The groups of chats, usually one user's, whose windows may quote this context. An erasure
-    here must remove those quotes."""
+    """The groups of chats (usually all chats of one user) that may have quoted this context. When
+    something in this context is erased, their windows must be cleaned too."""
     received_in: RecallScope | None = None
-    """The group of chats, usually one user's, from which this context's window may have quotes, or
-    None."""
+    """The group of chats (usually all chats of one user) that this context's window may be quoting.
+    None if it quotes no other chats."""
     received_seq: int = 0
     """The seq of the first user message for which the window got quotes from the user's other
     chats, or 0 if it never did."""
     has_no_profile: bool = False
-    """Whether the user's profile was empty when this context first asked for it."""
+    """True if this chat has looked for remembered facts about its user to add to the window, and
+    found none."""
     withheld_seq: int = 0
     """Messages up to this seq are never quoted in the user's other chats, because they may mention
-    a remembered fact that was deleted or corrected. The answer in progress at that time is included
-    as it arrives."""
+    a remembered fact that was deleted or corrected.
+
+    If the model was still answering when that happened, this value advances to cover the rest of
+    its answer.
+    """
 
 
 NOT_SHARING: Final = Sharing()
@@ -106,14 +115,16 @@ def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info)
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
-    """A pending task to remove the quotes of one context from the groups of chats in `scopes`,
-    because some of its text was erased or may no longer be shared."""
+    """A pending cleanup after text in the context `context_id` was erased or may no longer be
+    shared. The chats that may have quoted that context, given by `scopes`, must have those quotes
+    removed."""
 
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """The seqs that were erased in the quoted context, where 0 means all. Remembered facts and tool
-    results that copy these messages must be erased too."""
+    """The seqs of the erased messages whose copies this cleanup must remove from other contexts. A
+    0 means that the whole source context was erased. Copies can be in tool results, and in facts
+    remembered about the user."""
 
 
 class _Titled(msgspec.Struct):
@@ -125,9 +136,12 @@ _fields = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def scope_value(metadata: bytes, key: str) -> str | None:
-    """Return the metadata value that groups a context with others for recall, such as a user id.
-    Return None if the context opts out, or if the value is neither a number nor a non-empty
-    string."""
+    """Return the value of the metadata field `key`, such as a user id, which decides with which
+    other chats a context shares memory.
+
+    Return None if the context has opted out of sharing, or if the field is not a number or a
+    non-empty string.
+    """
     fields = _fields(metadata)
     stays_out = scalar_text(fields.get(OPT_OUT_KEY)) == "false"
     if stays_out or type(value := fields.get(key)) not in (str, int, float):
@@ -136,6 +150,7 @@ def scope_value(metadata: bytes, key: str) -> str | None:
 
 
 def title_of(metadata: bytes) -> str:
-    """The beginning of the `title` in a context's metadata; empty without one."""
+    """Return the `title` field of a context's JSON metadata, cut to `TITLE_CHARS_MAX` characters.
+    Return "" if there is no title."""
     title = _titled(metadata).title
     return title[:TITLE_CHARS_MAX] if isinstance(title, str) else ""
