@@ -1,11 +1,11 @@
-"""Raft as typed values: one `Group` is one replica of one Raft group.
+"""A typed Python interface to raft-rs. A `Group` object is one replica of one Raft group.
 
-The algorithm is raft-rs, behind the extension `_native` (`node/native/`). PreVote and CheckQuorum
-are on, and reads use ReadIndex, never clock leases. The package is pure: it has no threads, clock,
-I/O or randomness. Election timeouts follow from the caller's seed, so the same seed and the same
-calls give the same bytes.
+raft-rs is wrapped by the extension `_native` (`node/native/`). PreVote and CheckQuorum are on, and
+reads use ReadIndex, never clock leases. The package has no threads, clock or I/O. Election timeouts
+come from the caller's seed, so the same seed and calls always give the same output.
 
-Without snapshots and reads, a caller looks like this:
+The caller does all I/O. It repeatedly asks the group for a `Ready`, which is a batch of messages to
+send, data to store and entries to apply. Without snapshots and reads, the loop looks like this:
 
     group = Group(group_id=1, replica_id=1, seed=seed, **recovered)
     ...  # tick() at a steady pace, step() for messages of peers, propose() for new entries
@@ -22,49 +22,46 @@ Without snapshots and reads, a caller looks like this:
                 apply(index, data)
             group.applied(index)
 
-Duties of the caller
-====================
+Raft is safe only if the caller follows the steps below. Numbers such as P9 refer to the rules in
+docs/internals/rules.md.
 
-docs/internals/rules.md explains the rules P1 to P14.
+At startup, pass `Group` what you recovered from disk:
 
-Start: pass `Group` the values of the applied state (`snapshot_index`, `snapshot_term`,
-`conf_state`, `applied`), the hard state that was checkpointed with the log (`term`, `vote`, and
-`commit`, raised to at least `applied`), and all log records kept since, in the order in which they
-were written. The recovered data must be durable (one fsynced commit) before the first message
-leaves (P9). The only voter of a group leads directly after `campaign()`.
+- From the state machine: `snapshot_index`, `snapshot_term`, `conf_state` and `applied`.
+- From the log's last checkpoint: `term`, `vote` and `commit`. Raise `commit` to at least `applied`.
+- All log records kept since that checkpoint, in the order in which they were written.
 
-Then handle each `Ready` in this order. It is already appended to the log in memory, so the next one
-may be taken at once (P12).
+Sync that data to disk before you send the first message (P9). If the replica is the only voter,
+`campaign()` makes it the leader at once.
 
-1. `ready.messages` may leave now.
-2. `ready.log_record`: if it is not empty, make it durable, in the order of `ready.number`. Hard
-   state and entries form one record, so they are kept or lost together. An entry at index i in a
-   later record replaces everything from i on (P5).
-3. `ready.snapshot`: if it is not None, it replaces the state of the replica. Install the state,
-   reset the stored log and keep the record in one durable step. The next Ready comes only after
-   `persisted` has confirmed it. The snapshot then also counts as applied.
-4. `persisted(ready.number)`: call it only after the COMMIT returned. It confirms all earlier
-   Readies too. Never retry a failed commit: stop (P10). A Ready without a record needs no call; it
-   counts as persisted when all earlier ones are.
-5. `ready.messages_after_persist` may leave only now. They are votes and acknowledgements, whose
-   promises must be durable (P1, P2). Messages to the peers in `ready.snapshot_targets` contain only
-   the description of a snapshot. Send its content separately, and report the result with
-   `report_snapshot`.
-6. `ready.committed`: apply the entries in order. Kind NORMAL with empty `data` is the no-op of a
-   leader: skip it. For kind CONF_CHANGE or CONF_CHANGE_V2 call `apply_conf_change(index)`, and
-   store the configuration that it returns with the effects of the entry. Do this for every such
-   entry, even if the state machine rejects it (`refuse=True`).
-7. `applied(index)`: call it when the state machine has the effects. In memory is enough, because
-   the log is truncated only below what is durable.
-8. `ready.read_states`: serve a read with this context once `applied` has reached its index.
+Then handle each `Ready` in this order. You may take the next one while the disk is still busy
+(P12).
 
-From time to time call `compact(index)` for entries whose effects are durable, and `set_snapshot`
-when `snapshot_requested` shows that a follower needs entries that were removed.
+1. Send `ready.messages`.
+2. Write and sync `ready.log_record` unless it is empty, in the order of `ready.number`. One record
+   holds the term, vote and entries, so that they are kept or lost together. An entry at index i in
+   a later record replaces everything from i on (P5).
+3. If `ready.snapshot` is set, install it, reset the stored log and store the record, all in one
+   durable step. There is no further `Ready` until you call `persisted`, which also marks the
+   snapshot as applied.
+4. Once the sync has finished, call `persisted(ready.number)`. This confirms all earlier batches
+   too, and is not needed for a batch without a record. If the sync fails, stop. Never retry (P10).
+5. Send `ready.messages_after_persist`. These votes and acknowledgements must wait until this batch
+   and all earlier ones are durable (P1, P2). Messages to the peers in `ready.snapshot_targets` only
+   describe a snapshot. Send its content separately, and then call `report_snapshot`.
+6. Apply `ready.committed` in order. Skip a NORMAL entry without `data`, which is a leader's no-op.
+   For every membership change, call `apply_conf_change(index)`, with `refuse=True` if the state
+   machine rejects the change. Store the returned membership together with the entry's effects.
+7. Call `applied(index)`. The effects need not be on disk yet, because the log still has the entry.
+8. Serve each read in `ready.read_states` once its index has been applied.
+
+From time to time, call `compact(index)` to drop the entries whose effects are on disk. Call
+`set_snapshot` when `snapshot_requested` shows that a follower needs dropped entries.
 
 Further rules:
 
-- Never use the context of a read twice, on any replica. If a read gets no response before a
-  deadline, ask again with a *new* context: leaders change and forget reads.
+- Never reuse the id (`context`) of a read, on any replica. Pending reads are forgotten when the
+  leader changes, so after a timeout, ask again with a new id.
 - If the index of a proposal is committed with another term, the proposal is lost. Its client gets
   "outcome unknown" (P13).
 - A replica that lost its disk must never return under its old id.
@@ -96,10 +93,11 @@ EntryId = tuple[int, int]
 """Identifies an entry of the Raft log as (index, term)."""
 
 CommittedEntry = tuple[int, int, int, bytes]
-"""(index, term, `EntryKind`, data) of an entry to apply."""
+"""A committed Raft log entry that is ready to be applied: (index, term, `EntryKind`, data)."""
 
 LoggedEntry = tuple[int, int, int, bytes, bytes]
-"""An entry in a Raft log record: (index, term, `EntryKind`, data, Raft's opaque context bytes)."""
+"""A Raft log entry as it is stored on disk: (index, term, `EntryKind`, data, context). The last
+element is raft-rs's opaque `Entry.context` field, and has nothing to do with chats."""
 
 OutgoingMessage = tuple[int, bytes]
 """A Raft message to send: (the target's replica id, the encoded message)."""
@@ -108,8 +106,8 @@ MessageHeader = tuple[int, int, int, int]
 """The header of a Raft message: (`MessageKind`, sender's replica id, target's replica id, term)."""
 
 ReadState = tuple[int, bytes]
-"""A confirmed ReadIndex request: (index, the request's id). The read may be served once that index
-is applied."""
+"""Raft's permission to serve a linearizable read: (log index, the read's id). The read may be
+served once the replica has applied the log up to that index."""
 
 RecordBounds = tuple[int, int, bool]
 """A summary of one write to the Raft log: (index of its first entry, index of its last entry,
@@ -122,8 +120,8 @@ SoftState = tuple[int, int]
 """Raft's volatile state: (the leader's replica id or 0, this replica's `Role`)."""
 
 IncomingSnapshot = tuple[int, int, bytes, bytes]
-"""A snapshot from the leader: (index, term, encoded `ConfState`, the data given to
-`set_snapshot`)."""
+"""A snapshot that a follower has received: (log index, term, encoded group membership, application
+data). The leader supplied the application data through `set_snapshot`."""
 
 SnapshotTarget = tuple[int, int]
 """A follower that needs a snapshot: (its replica id, the snapshot's index)."""
@@ -133,7 +131,7 @@ MemberChange = tuple[int, int]
 
 
 class Role(IntEnum):
-    """The present role of a replica, in `Group.role`, `Status.role` and `Ready.soft_state`."""
+    """A replica's role in its Raft group, such as leader or follower."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -177,8 +175,11 @@ class MessageKind(IntEnum):
 
 
 class HardState(NamedTuple):
-    """What a replica must never forget: term, vote (a replica id, 0 for none) and commit index, all
-    in [0, 2**64)."""
+    """The Raft state that a replica must keep across restarts: its term, vote and commit index.
+
+    `vote` is the id of the replica that it voted for, or 0 if it has not voted. All three are
+    unsigned 64-bit integers.
+    """
 
     term: int
     vote: int
@@ -186,41 +187,48 @@ class HardState(NamedTuple):
 
     def merged(self, other: "HardState") -> "HardState":
         """Combine two saved versions of a replica's term, vote and commit index, keeping the newest
-        values. Raises `ValueError` if they show two different votes in one term, which Raft forbids
-        (I1)."""
+        values. Raises `ValueError` if they show two different votes in one term, which Raft
+        forbids."""
         commit = max(self.commit, other.commit)
         if self.term != other.term:
             newer = max(self, other, key=lambda state: state.term)
             return HardState(newer.term, newer.vote, commit)
+        # A second vote could give the term two leaders (I1).
         if self.vote and other.vote and self.vote != other.vote:
             raise ValueError(f"two votes in term {self.term}: {self.vote} and {other.vote}")
         return HardState(self.term, self.vote or other.vote, commit)
 
 
 class LogRecord(NamedTuple):
-    """One atomic write to the Raft log: new entries, a new hard state, or both."""
+    """One atomic write to the Raft log. It can add entries, and can update the replica's term, vote
+    and commit index."""
 
     hard_state: HardState | None
-    """The term, vote and commit index, or None if the record does not update them."""
+    """The replica's new term, vote and commit index, or None if this write to the log leaves them
+    unchanged."""
     first_index: int
     """The index of the first entry, or 0 if there are no entries."""
     entries: list[LoggedEntry]
 
 
 def unpack_log_record(record: bytes) -> LogRecord:
-    """Decode a record and verify its checksum. Raises `CorruptRecord`."""
+    """Decode the bytes of one write to the Raft log. Raises `CorruptRecord` if they are malformed
+    or fail their checksum."""
     state, first_index, entries = unpack_record(record)
     return LogRecord(None if state is None else HardState(*state), first_index, entries)
 
 
 @dataclass(frozen=True, slots=True)
 class ConfState:
-    """The configuration of a group: its voters and learners. Ids are in `[1, 2**64)`.
+    """The membership of a Raft group: the ids of its voters and of its non-voting learners.
 
-    Invariants, checked by `encode` and `decode`: ids are positive; a configuration with members has
-    a voter; no replica is voter and learner at once; `learners_next` contains only outgoing voters;
-    `auto_leave` occurs only in a joint configuration. Two replicas that agree on the members agree
-    on the bytes.
+    Equal memberships always encode to the same bytes. `encode` and `decode` check these rules:
+
+    - Ids are in `[1, 2**64)`.
+    - A group with any members has at least one voter.
+    - No replica is both a voter and a learner.
+    - `learners_next` is a subset of `voters_outgoing`.
+    - `auto_leave` is set only during a membership change by joint consensus.
     """
 
     voters: tuple[int, ...] = ()
@@ -229,9 +237,11 @@ class ConfState:
     """During a membership change by joint consensus, the voters from before the change, whose
     majority is still needed. Empty at all other times."""
     learners_next: tuple[int, ...] = ()
-    """Outgoing voters that become learners at the end of the joint configuration."""
+    """The voters that will be demoted to learners when the membership change in progress (joint
+    consensus) completes."""
     auto_leave: bool = False
-    """Whether the leader ends the joint configuration by itself as soon as it is applied."""
+    """A membership change by joint consensus takes two log entries. If this is true, the leader
+    proposes the second automatically once the first has been applied."""
 
     @property
     def joint(self) -> bool:
@@ -241,7 +251,7 @@ class ConfState:
 
     @property
     def members(self) -> frozenset[int]:
-        """All replica ids of the configuration."""
+        """The ids of all replicas in the Raft group, both voters and learners."""
         return frozenset((*self.voters, *self.learners, *self.voters_outgoing, *self.learners_next))
 
     def encode(self) -> bytes:
@@ -253,7 +263,7 @@ class ConfState:
 
     @classmethod
     def decode(cls, data: bytes) -> "ConfState":
-        """The configuration in `data`. Empty bytes are the empty configuration. Raises `ValueError`
-        for invalid bytes."""
+        """Decode a Raft group's membership from bytes. Empty bytes give a group without members,
+        and invalid bytes raise `ValueError`."""
         voters, learners, outgoing, upcoming, auto_leave = decode_conf_state(data)
         return cls(tuple(voters), tuple(learners), tuple(outgoing), tuple(upcoming), auto_leave)

@@ -12,7 +12,7 @@ class RaftError(Exception):
 
 
 class _ReplicaError(RaftError):
-    """An error of one replica."""
+    """Base class for Raft errors that name the group and the replica in which they occurred."""
 
     def __init__(self, group_id: int, replica_id: int, detail: str) -> None:
         super().__init__(group_id, replica_id, detail)
@@ -25,7 +25,8 @@ class _ReplicaError(RaftError):
 
 
 class NotLeader(_ReplicaError):
-    """Only the leader can do this. `leader_id` is the leader that this replica knows, or 0."""
+    """A replica that is not the leader was asked to do something that only the leader can do.
+    `leader_id` is the leader's replica id, or 0 if it is unknown."""
 
     def __init__(self, group_id: int, replica_id: int, leader_id: int) -> None:
         known = f"the leader is {leader_id}" if leader_id else "no leader is known"
@@ -37,8 +38,8 @@ class NotLeader(_ReplicaError):
 
 
 class ProposalDropped(_ReplicaError):
-    """The leader cannot accept the proposal now. Nothing was appended, so a later retry is safe.
-    `detail`: either too many uncommitted bytes, or a transfer of the leadership."""
+    """The leader cannot accept a new log entry right now, because it has too much uncommitted data
+    or is handing over leadership. Nothing was appended, so it is safe to retry."""
 
 
 class BadMessage(_ReplicaError):
@@ -47,15 +48,16 @@ class BadMessage(_ReplicaError):
 
 
 class ConfChangeRefused(_ReplicaError):
-    """The present configuration does not allow this change of members. Nothing was appended.
-    `detail`: the rule that the change violates."""
+    """A proposed change to a Raft group's membership is not allowed, and `detail` says why. Nothing
+    was appended to the log."""
 
 
 class ReplicaPanicked(_ReplicaError):
-    """An invariant of this replica is broken. Every later call raises this error again. Other
-    groups are not affected. `detail`: the text and location of the panic."""
+    """The Rust code of this replica has panicked, and the replica is no longer usable. Every later
+    call raises this error again, but other Raft groups are not affected. `detail` holds the panic's
+    message and location."""
 
 
 class CorruptRecord(RaftError):
-    """Stored bytes are damaged. They are never repaired silently, and the replica must not start
-    from them."""
+    """Data in the stored Raft log is corrupt. It is never repaired silently, and the replica must
+    not start from it."""

@@ -1,8 +1,10 @@
-"""Encodes stored records, so that a new field does not change their bytes until it is used.
+"""Encodes structs for storage, so that adding a field does not change the bytes until the field is
+used.
 
-Replicas compare their rows byte for byte, also while they run two releases (W5). A record is an
-array of its fields, and msgspec writes all of them, even with `omit_defaults`. So the fields that a
-record has gained are left out here for as long as they have their defaults.
+Replicas compare their data byte for byte, even during an upgrade, when they run different releases
+(promise W5 in docs/promises.md). Structs are stored as arrays, for which msgspec writes every field
+despite `omit_defaults`. This module therefore drops newly added fields while they have their
+default values.
 """
 
 from collections.abc import Callable
@@ -41,9 +43,12 @@ def record_encoder(kind: Any) -> Callable[[Any], bytes]:
 
 
 def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
-    """Search a type recursively for structs that have gained fields since their first release, and
-    return whether there are any. `added` is filled with these structs and those that contain them,
-    each mapped to the defaults of its new fields."""
+    """Return whether the type `kind` is or contains a struct that has gained fields since its first
+    release.
+
+    As a side effect, `added` maps each such struct to the default values of its new fields. Structs
+    that merely contain one are mapped to an empty list.
+    """
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind
         found = (

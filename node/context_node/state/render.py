@@ -1,6 +1,6 @@
-"""Renders a window as the JSON object of GET `/contexts/{id}/context`, from the JSON of its items.
+"""Renders a window as the JSON response of `GET /contexts/{id}/context`.
 
-Invariant: equal windows give equal bytes (W5).
+Equal windows always give identical bytes (promise W5 in docs/promises.md).
 """
 
 from collections.abc import Mapping, Sequence
@@ -29,7 +29,8 @@ def render_window(
 
 
 def preamble_settings(preamble: Preamble) -> dict[str, bytes]:
-    """Return the JSON of the `instructions` and `tools` by name, omitting any that is not set."""
+    """Return a context's system prompt and tool definitions as `{"instructions": json, "tools":
+    json}`, omitting any that is not set."""
     settings = {"instructions": preamble.instructions, "tools": preamble.tools}
     return {name: json for name, json in settings.items() if json}
 
@@ -47,8 +48,11 @@ def window_metadata(
     preamble: Preamble = NO_PREAMBLE,
     has_segments: bool = True,
 ) -> WindowMetadata:
-    """Build the metadata of a window response. `extra_tokens` is what a request needs besides its
-    messages, including instructions and tools, and is already subtracted from `plan.budget`."""
+    """Build the fields that describe a window in a response, such as its version and token count.
+
+    `extra_tokens` is the size of everything in a model request other than messages, such as
+    instructions and tools. The caller must already have subtracted it from `plan.budget`.
+    """
     used_tokens = max(0, window.tokens + extra_tokens)
     reason = over_budget_reason(window, plan)
     if preamble.sizes.tokens >= plan.budget + extra_tokens:
@@ -101,9 +105,12 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
 def _fill(
     result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
-    """Describe the messages [first, last], which are not in the window, by adding segments to
-    `result`: `summary` where a range in `covers` includes them, and `gap` elsewhere. Return the
-    ranges in `covers` that extend past `last`."""
+    """Classify the messages from seq `first` to `last`, which are not in the window, as summarized
+    or missing. Append the resulting `summary` and `gap` segments to `result`.
+
+    `covers` lists the seq ranges of the window's summaries. Return those that extend past `last`,
+    for use in the next call.
+    """
     reached = first - 1
     used = 0
     for start, end in covers:

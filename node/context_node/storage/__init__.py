@@ -1,4 +1,5 @@
-"""Crash-safe SQLite files: one log for all shards, and one state database for each replica.
+"""A node's crash-safe storage in SQLite: one Raft log for all shards, and one *state database* for
+each shard's chats.
 
     log = directory.open_log(identity)          # `directory` is a `DataDirectory`
     recovered = log.recover()                   # by shard
@@ -7,7 +8,9 @@
     log.commit()                                # durable now; raises `StorageError`
     state.flush(changes)                        # durable after `state.checkpoint()`
 
-`data_directory` knows the files. `log` has the entries of Raft, `databases` their effects, and
-`migrations` their formats. Only `sqlite` opens databases, and only `disk` uses the file system
-besides SQLite, so that tests can cut the power.
+`log` implements the Raft log, and `databases` the state databases. `data_directory` manages their
+files, and `migrations` upgrades their formats.
+
+All file access goes through the modules `sqlite` and `disk`, so that tests can simulate a power
+failure.
 """

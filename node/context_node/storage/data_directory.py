@@ -1,10 +1,14 @@
-"""The files of a data directory: `log.db`, the Raft log of all shards, and one state database for
-each replica, `state/SHARD-GENERATION.db`. The generation is a random id that changes when a
-snapshot replaces the database.
+"""Manages the files in a node's data directory.
 
-A database is durable before the log refers to it (P6). Files that the log does not refer to are
-leftovers of a crash, and the next start removes them. But after a corrupt log they may be the last
-copy, so they stay in quarantine until their replicas have been replaced.
+`log.db` is the Raft log of all shards. Each shard's data is in `state/SHARD-GENERATION.db`, where
+the *generation* is a random id that changes when a Raft snapshot replaces the database.
+
+The log records which file each shard uses, but only after that file has been synced (rule P6 in
+docs/internals/rules.md). Any other file is left over from a crash, and is deleted at the next
+start.
+
+If the log is corrupt, the shards' files may be the last copy of their data. They are then kept
+until the cluster has replaced this node's replicas.
 """
 
 import logging
@@ -32,16 +36,17 @@ from context_node.storage.unapplied_entries import check_unapplied_entries
 logger = logging.getLogger("contextstore.node")
 
 STATE_NAME = re.compile(r"(\d+)-(\w+)\.db")
-"""Matches the file name of a state database, and captures its shard and its random id."""
+"""Matches the file name of a shard's database, and captures the shard number and the file's random
+id."""
 
 FIRST_INDEX = 1
-"""Index and term at which a new group starts: its initial configuration counts as applied entry
-1."""
+"""The log index, and also the term, at which a new Raft group starts. Its initial membership is
+treated as entry 1, already applied."""
 
 
 class StateFile(NamedTuple):
-    """Identifies a state database by the shard and the random id (`generation`) in its file
-    name."""
+    """Identifies a shard's database file by the two parts of its name: the shard number and a
+    random id (`generation`)."""
 
     shard: int
     generation: str
@@ -59,14 +64,17 @@ class DataDirectory:
         disk: DiskAccess,
         state_cache_bytes: int,
     ) -> None:
-        """Describe the data directory at `path`, without touching the disk yet. All databases use
-        `disk` for file access, whatever their options `log` and `state` say. `state_cache_bytes` of
-        page cache are divided among the shards' databases."""
+        """Set up access to the data directory at `path`, without touching the disk yet.
+
+        `log` holds the options for the Raft log, and `state` those for the shards' databases.
+        `disk` overrides the file access layer in both. `state_cache_bytes` is the total SQLite page
+        cache, which is divided among the shards.
+        """
         self.path = path
         self.log_path = os.path.join(path, "log.db")
         self.disk = disk
         self.corruptions = 0
-        """Number of corrupt databases that were found since the start."""
+        """The number of corrupt databases that have been found since the node started."""
         self._state_dir = os.path.join(path, "state")
         self._corrupt_log_path = self.log_path + ".corrupt"
         check = partial(check_unapplied_entries, self.log_path, self.state_path, disk)
@@ -78,7 +86,7 @@ class DataDirectory:
         )
 
     def state_path(self, shard: int, generation: str) -> str:
-        """Return the path of a shard's state database. `generation` is the random id in its
+        """Return the path of a shard's database file. `generation` is the random id in the file's
         name."""
         return os.path.join(self._state_dir, f"{shard:05d}-{generation}.db")
 
@@ -90,7 +98,8 @@ class DataDirectory:
         self.disk.make_directory(self._state_dir)
 
     def open_log(self, identity: LogIdentity) -> LogStore:
-        """Open the log, or create it with `identity`. Raises `StorageError`."""
+        """Open the node's Raft log. If there is none, create it and record `identity` as its owner.
+        Raises `StorageError` on failure."""
         log = LogStore(self.log_path, identity, RAFT_RECORDS, self._log_options)
         try:
             if log.notes.shards is None and self.member() is not None:
@@ -104,20 +113,25 @@ class DataDirectory:
     def create_state(
         self, shard: int, path: str, conf_state: bytes, index: int = FIRST_INDEX
     ) -> None:
-        """Create an empty state database. It is durable when this returns."""
+        """Create an empty database for a shard at `path`, and sync it to disk. It starts at the
+        Raft log position `index`, with the encoded group membership `conf_state`."""
         with closing(StateStore(path, shard, self.state_options)) as store:
             store.flush(StateChanges(to_applied(Machine(), index, index, conf_state)))
             if not store.checkpoint():
                 raise StorageFailed(path, "create", "the first checkpoint was not complete")
 
     def open_state(self, shard: int, found: RecoveredShard) -> StateStore:
-        """Open the state database that the log names. Raises `StorageCorrupt` if the file is
-        missing or lacks entries that the log has already dropped: starting would silently lose
-        data (H1)."""
+        """Open a shard's database at startup. `found` is what was recovered from the Raft log for
+        that shard, and names the file.
+
+        Raises `StorageCorrupt` if the file is missing, or too old for the log to bring it up to
+        date.
+        """
         path = self.state_path(shard, found.generation)
         if not self.disk.size(path):
             raise StorageCorrupt(path, "start", "the file is missing or empty")
         store = StateStore(path, shard, self.state_options)
+        # The entries in between are gone, so starting would silently lose data (H1).
         if (index := store.applied().index) < found.truncated_index:
             store.close()
             what = (
@@ -128,9 +142,11 @@ class DataDirectory:
         return store
 
     def check_is_empty(self) -> None:
-        """Check that no shard's database holds data, before a node with an empty Raft log starts as
-        a new node. Otherwise the log has been lost, and this raises `StorageFailed` to protect the
-        data (H1)."""
+        """Raise `StorageFailed` if any shard's database holds data.
+
+        This is called when a node starts with an empty Raft log. Existing data then means that the
+        log was lost, and starting as a new node would lose that data too.
+        """
         for name in self.disk.names_in(self._state_dir):
             if not name.endswith(".db"):
                 continue
@@ -147,7 +163,8 @@ class DataDirectory:
                 raise StorageFailed(self.path, "start", what)
 
     def remove_leftovers(self, named: Collection[str]) -> None:
-        """Remove all state files except the databases in `named`, a list of paths."""
+        """Delete shard database files that are no longer in use, such as those left by a crash.
+        `named` lists the paths of the databases to keep."""
         kept = {os.path.basename(path) for path in named}
         for name in self.disk.names_in(self._state_dir):
             if re.sub(f"(-wal|-journal|{MARK_SUFFIX})$", "", name) not in kept:
@@ -176,18 +193,22 @@ class DataDirectory:
         logger.error("%s", error, extra={"event": "corruption_found"})
 
     def member(self) -> MemberIdentity | None:
-        """Read this node's cluster identity from its backup file, which works even if the Raft log
-        is corrupt. Returns None if the file is missing or damaged."""
+        """Return this node's identity in its cluster. It is read from a small separate file, so it
+        is available even if the Raft log is corrupt. Return None if that file is missing or
+        damaged."""
         return read_identity(self.log_path, self.disk)
 
     def replace_log(self, member: MemberIdentity) -> None:
-        """Set a corrupt log aside, and create an empty log with the same node identity. If this is
-        interrupted, the next start finds the log corrupt again. Raises `StorageError` and
-        `OSError`."""
+        """Rename a corrupt Raft log to `log.db.corrupt`, and create an empty log with the same node
+        identity.
+
+        If this is interrupted, the next start detects the corruption again. Raises `StorageError`
+        or `OSError` on failure.
+        """
         disk = self.disk
         unlock = disk.lock(self.log_path)
         try:
-            # The database first: without its WAL and its mark it would look whole.
+            # Move the database first. Without its WAL and commit mark, it would look intact.
             for suffix in ("", "-wal", "-journal", MARK_SUFFIX):
                 old, new = self.log_path + suffix, self._corrupt_log_path + suffix
                 if disk.exists(old):
@@ -196,7 +217,8 @@ class DataDirectory:
                     else:
                         disk.rename(old, new)
                     disk.sync_directory(self.path)
-            # The name marks the quarantine, also if the log was missing.
+            # This file's existence records the quarantine, so create it even if the log was
+            # missing.
             disk.write_at(self._corrupt_log_path, 0, b"")
         finally:
             unlock()
@@ -207,16 +229,17 @@ class DataDirectory:
             log.commit()
 
     def state_files(self) -> list[StateFile]:
-        """List the state databases in the directory."""
+        """List the shard database files in the data directory."""
         names = sorted(self.disk.names_in(self._state_dir))
         found = (STATE_NAME.fullmatch(name) for name in names)
         return [StateFile(int(name[1]), name[2]) for name in found if name]
 
     @property
     def has_corrupt_log(self) -> bool:
-        """Whether a corrupt log has been set aside and not yet removed."""
+        """Whether the data directory contains `log.db.corrupt`, a damaged Raft log that was set
+        aside."""
         return self.disk.exists(self._corrupt_log_path)
 
     def end_quarantine(self) -> None:
-        """Remove the corrupt log, if there is one."""
+        """Delete `log.db.corrupt`, the damaged Raft log that was set aside, if it exists."""
         remove_database(self._corrupt_log_path, self.disk)

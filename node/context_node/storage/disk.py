@@ -37,8 +37,8 @@ logger = logging.getLogger("contextstore.node")
 
 _REWRITE_CHUNK_BYTES: Final = 1 << 20
 _DATA_NAMES: Final = ("log.db", "state", "ticket.", ".space-probe", "ballast", "lost+found")
-"""Prefixes of the file names that are expected in a data directory. If it has other files too, the
-node leaves its permissions alone."""
+"""The prefixes of the file names that belong in a data directory. Any other file suggests that the
+directory is shared, so the node then does not restrict its permissions."""
 
 Outcome = Callable[[Any, BaseException | None], None]
 
@@ -46,20 +46,22 @@ LOW_SHARE = 0.15
 """Disk space counts as low when less than this share of the disk is free."""
 
 LOW_BYTES_MAX = 16 << 30
-"""With this much free space, a disk never counts as low on space, however small a share of the disk
-that is."""
+"""A disk with at least this many free bytes is not reported as low on space, even if that is only a
+small percentage of its size."""
 
 RESERVE_SHARE_MAX = 0.05
-"""Maximum share of a disk that is kept free for deletions and maintenance. It caps the configured
-reserve, which could otherwise take up most of a small volume."""
+"""A node refuses writes before its disk is completely full, to reserve space for deletions and
+maintenance. This caps that reserve as a fraction of the disk, so that it cannot take up most of a
+small volume."""
 
 SMALL_RESERVE_BYTES = 16 << 20
-"""Space kept free for deletions on a small disk, where the usual share (`RESERVE_SHARE_MAX`) would
-be too little to carry out a purge. It is capped at a quarter of the disk."""
+"""The space to keep free on a very small disk, so that the node can still delete data when the disk
+fills up. At most a quarter of the disk is reserved in this way."""
 
 SPACE_AGAIN = 1.25
-"""Writes stop when free disk space falls below a threshold, and resume only at this multiple of it.
-Otherwise the disk would be full again after a few writes."""
+"""A node refuses writes when its free disk space falls below a threshold. It accepts them again
+only when the free space reaches the threshold times this factor, so that it does not flap between
+the two states."""
 
 BALLAST_BYTES, BALLAST_BELOW_BYTES = 16 << 20, 1 << 30
 """When free disk space falls below `BALLAST_BELOW_BYTES`, the node creates a filler file of
@@ -85,18 +87,19 @@ class Space:
 
 
 class DiskAccess:
-    """File system access for the databases. Tests replace it by a disk that loses power.
+    """The file system operations that the storage layer uses. Tests substitute an implementation
+    that simulates power failures.
 
-    `vfs` names the SQLite VFS. "unix-excl" keeps other processes out, and the index of a WAL in
-    memory instead of a file. A VFS without shared memory, such as any written in Python, supports
-    only connections that lock exclusively.
+    `vfs` is the name of the SQLite VFS with which databases are opened.
     """
 
+    # "unix-excl" keeps other processes out, and holds the WAL index in memory instead of a file. A
+    # VFS without shared memory, such as any written in Python, supports only exclusive connections.
     vfs = "unix-excl"
 
     def make_directory(self, path: str) -> None:
-        """Create a directory and its missing parents, for this user only. Its name is durable when
-        this returns. Raises `OSError`."""
+        """Create a directory that only the current user can access, along with any missing parents,
+        and sync its entry to disk. Raises `OSError`."""
         os.makedirs(path, mode=0o700, exist_ok=True)
         self.sync_directory(os.path.dirname(os.path.abspath(path)))
 
@@ -157,8 +160,8 @@ class DiskAccess:
         os.remove(path)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename `old` to `new` atomically, replacing an existing file. Durable after
-        `sync_directory`. Raises `OSError`."""
+        """Atomically rename `old` to `new`, replacing any existing file. Call `sync_directory`
+        afterwards to make the change durable. Raises `OSError`."""
         os.replace(old, new)
 
     def read_at(self, path: str, offset: int, size: int) -> bytes:
@@ -168,8 +171,8 @@ class DiskAccess:
             return file.read(size)
 
     def write_at(self, path: str, offset: int, data: bytes) -> None:
-        """Write at `offset`; create the file if it is missing. Durable after `sync_file`. Raises
-        `OSError`."""
+        """Write `data` to a file at `offset`, creating the file if needed. Call `sync_file`
+        afterwards to make the data durable. Raises `OSError`."""
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
             written = 0
@@ -206,8 +209,8 @@ class DiskAccess:
                 os.unlink(path)
 
     def hold_ballast(self, directory: str) -> None:
-        """Create the ballast file, which holds disk space for emergencies, unless it exists or does
-        not fit. Blocks."""
+        """Create a filler file that can later be deleted to free disk space in an emergency. Do
+        nothing if it already exists, and ignore errors. This call blocks."""
         if not self.exists(path := os.path.join(directory, "ballast")):
             with suppress(OSError):
                 self.write_at(path, 0, os.urandom(BALLAST_BYTES))  # Zeros might be compressed.
@@ -227,14 +230,17 @@ class DiskAccess:
         _sync(path, os.O_RDWR)
 
     def rewrite(self, path: str) -> None:
-        """Replace a file by a synced copy of itself. Does nothing if it does not exist. No process
-        may have it open. Raises `OSError`.
+        """Make sure that a file's content is really on disk, by replacing the file with a freshly
+        written and synced copy.
 
-        After a failed fsync Linux marks the pages clean. Later reads return bytes that the disk
-        does not have, and a later fsync succeeds without writing them (Rebello et al., USENIX ATC
-        2020). Writing the bytes again fixes this. They go to a copy, because a power failure during
-        a write in place could destroy a sector with acknowledged data.
+        A plain fsync is not enough. After a failed fsync, Linux keeps serving the unwritten data
+        from its cache, and later fsyncs succeed without writing it (Rebello et al., USENIX ATC
+        2020).
+
+        No process may have the file open. A missing file is ignored. Raises `OSError`.
         """
+        # Writing in place would be unsafe: a power failure could destroy a sector with acknowledged
+        # data.
         copy = path + ".copy"
         if self.exists(copy):
             self.remove(copy)
@@ -250,10 +256,10 @@ class DiskAccess:
             self.sync_directory(os.path.dirname(path) or ".")
 
     def lock(self, path: str) -> Callable[[], None]:
-        """Take the lock file of `path` for this process. Returns a function that releases it; the
-        end of the process releases it too.
+        """Lock `path` against other processes, and return a function that unlocks it. The lock is
+        also released when this process exits.
 
-        Raises `apsw.BusyError` if another process holds the lock, `OSError` for other failures.
+        Raises `apsw.BusyError` if another process holds the lock, and `OSError` for other failures.
         """
         descriptor = os.open(path + "-lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
@@ -270,7 +276,8 @@ REAL_DISK: Final = DiskAccess()
 
 
 def with_checksum(content: bytes) -> bytes:
-    """`content` followed by its CRC-32, for small files beside the databases."""
+    """Return `content` with its CRC-32 appended, so that corruption can be detected when it is read
+    back."""
     return content + zlib.crc32(content).to_bytes(4, "little")
 
 
@@ -302,9 +309,14 @@ class Worker:
         self._jobs.put((job, outcome))
 
     def sync(self, file: int, outcome: Outcome) -> None:
-        """Sync an open SQLite file (`sqlite.wal_file`), then call `outcome(None, error)` on the
-        event loop. The file must stay open until then, or until `close` has returned. Raises
-        `RuntimeError` after `close`, and `OSError` if the system provides no thread or socket."""
+        """Fsync a file in a background thread, and then call `outcome(None, error)` on the event
+        loop. `error` is None on success.
+
+        `file` is a SQLite file handle from `sqlite.wal_file`. It must stay open until the callback
+        runs or this worker is closed.
+
+        Raises `RuntimeError` if the worker is closed, and `OSError` if the thread cannot be set up.
+        """
         if self.is_closed:
             raise RuntimeError("this worker was closed")
         if self._syncs is None:
@@ -332,8 +344,11 @@ class Worker:
         return await done
 
     def close(self) -> None:
-        """Finish the queued jobs and stop the worker's threads. The jobs' callbacks may still run
-        afterwards, but those of pending fsyncs never do. Idempotent."""
+        """Wait for the queued jobs to finish, and stop the worker's threads. Idempotent.
+
+        Callbacks passed to `submit` may still run afterwards. Pending callbacks passed to `sync`
+        are dropped.
+        """
         self.is_closed = True
         self._jobs.put(None)
         self._thread.join()
@@ -360,7 +375,8 @@ class Worker:
 
 
 def settle(future: "asyncio.Future[Any]", result: Any, error: BaseException | None) -> None:
-    """Give a future the outcome of a job, unless its waiter was cancelled."""
+    """Complete `future` with `result`, or with `error` if there is one. Do nothing if the future is
+    already done or cancelled."""
     if future.done():
         return
     if error is None:
@@ -375,24 +391,27 @@ class DiskSpace:
 
     def __init__(self, reserve_bytes: int) -> None:
         self.found: Space | None = None
-        """The last measurement of the disk's free and total space; None if the file system reports
-        none."""
+        """The latest measurement of the disk's free and total space, or None if there is no
+        measurement."""
         self.is_low = False
-        """Whether disk space is low, which includes a full disk."""
+        """Whether the disk is running low on space or is already full."""
         self.is_full = False
         self.room_bytes = math.inf
-        """Bytes available for new data at the last measurement: the free space, minus what is
-        reserved for maintenance and for accepted writes. It is negative on a full disk."""
+        """How many more bytes of new data the disk can take. This is its free space, minus a
+        reserve for maintenance and the space needed by writes in progress. It is negative if the
+        disk is full."""
         self.overdraft_bytes = 0.0
-        """Extra bytes that small writes may still use when the space for new data (`room_bytes`)
-        has run out. So a nearly full disk refuses large writes first."""
+        """How many bytes small writes may borrow from the disk's maintenance reserve once all other
+        space is used up. As a result, a nearly full disk refuses large writes before small ones."""
         self.charged_bytes = 0
-        """Total estimated disk space of all writes since the node started."""
+        """A running estimate of the disk space, in bytes, taken by all writes since the node
+        started."""
         self._reserve_bytes = reserve_bytes
 
     def take(self, found: Space | None, owed_bytes: int = 0) -> None:
-        """Record a measurement of free space. `owed_bytes` is the space that accepted writes will
-        still need."""
+        """Update whether the disk counts as low on space or full, given a new measurement
+        (`found`). `owed_bytes` is the space needed by writes that have been accepted but are not on
+        disk yet."""
         self.found, self.room_bytes = found, math.inf
         if found is None:
             self.is_low = self.is_full = False
@@ -409,9 +428,11 @@ class DiskSpace:
 
 
 class DiskWatch:
-    """Detects a slow disk from the moving average of the Raft log's commit times. The disk is slow
-    if the average exceeds `limit_s`; 0 disables the check. Methods take the time in monotonic
-    seconds."""
+    """Detects a slow disk by timing the commits of the Raft log. The disk counts as slow if their
+    moving average exceeds `limit_s` seconds. A limit of 0 disables the check.
+
+    The `now` argument of each method is a monotonic time in seconds.
+    """
 
     def __init__(self, limit_s: float) -> None:
         self.mean_s = 0.0
@@ -433,9 +454,9 @@ class DiskWatch:
             self._slow_until = now + SLOW_DISK_HELD_S
 
     def is_slow(self, now: float) -> bool:
-        """Whether the disk is slow, or was in the last `SLOW_DISK_HELD_S`. It is slow if commits
-        exceed the time limit on average, or if the running commit has already taken ten times the
-        limit."""
+        """Return whether the disk is slow, or was slow within the last `SLOW_DISK_HELD_S`
+        seconds."""
+        # A commit that hangs never enters the average, so the running one is checked too.
         if self._began is not None and self._limit_s and now - self._began > 10 * self._limit_s:
             self._slow_until = now + SLOW_DISK_HELD_S
         return now < self._slow_until

@@ -38,7 +38,8 @@ class DiskFull(_OperationFailed):
 
 
 class StorageFailed(_OperationFailed):
-    """The disk or file cannot be trusted (I/O error), or its lock is held elsewhere."""
+    """A file cannot be used, for example because of an I/O error or because another process has
+    locked it."""
 
 
 class OtherVersion(StorageError):
@@ -51,8 +52,8 @@ class OtherVersion(StorageError):
 
 
 class StorageCorrupt(Unavailable, StorageError):
-    """A file is corrupt. Requests that need its data fail with this error, so its `message` for
-    clients does not reveal the file's path."""
+    """A database file is corrupt. This error also reaches the API clients whose requests need that
+    data, so its public `message` omits the file's path."""
 
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
         super().__init__(CORRUPT, why="data_corrupt", retry_after_s=1)
@@ -62,8 +63,8 @@ class StorageCorrupt(Unavailable, StorageError):
 
 
 class StoreInUse(RuntimeError):
-    """A caller used a connection during its commit or checkpoint. This is a defect of the
-    caller."""
+    """A database was used while a commit or checkpoint was in progress. This indicates a bug in the
+    calling code."""
 
 
 def storage_error(

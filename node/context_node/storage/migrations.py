@@ -1,16 +1,17 @@
-"""The number of the data format, and the migrations between its versions.
+"""The version of the on-disk data format, and the migrations between versions.
 
-One number covers the tables of the log and of the state databases, and the records in them, in
-backups and in the archive. To change any of these, add a `Migration`, which raises the number.
-`tests/releases` fails otherwise.
+One version number covers all SQLite tables, and the encoding of the values in them, in backups and
+in the archive. To change any of these, add a `Migration`, or `tests/releases` will fail.
 
-- A database is migrated when it is opened, in one transaction. After a kill it has either format.
-- It keeps the `down` scripts of its format, so an earlier release can undo what it does not know.
-  That lets a node go back until the upgrade is finalized, and lets a node that is not upgraded yet
-  install the snapshot of one that is.
-- Backups and the archive keep old records for good. So a record only gains fields, at its end and
-  with defaults. They get other values only at a new feature level (`state/shard/commands.py`), and
-  until then they are not written (`state/records.py`).
+A database is migrated when it is opened. This takes one transaction, so a crash leaves either the
+old or the new format.
+
+Each database also stores the SQL that undoes its migrations. An older release can therefore still
+open it, whether to roll back an unfinished upgrade or to install a snapshot from an upgraded node.
+
+Backups and the archive are never migrated, so old values must stay readable. A stored struct may
+only gain fields at its end, with defaults. A new field must keep its default until all nodes
+support it (see `state/shard/commands.py`), and is not written until then (see `state/records.py`).
 """
 
 import logging
@@ -49,18 +50,19 @@ MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # `Sharing.withheld_seq`
     Migration(),  # The fields that records have gained since 0.2, such as `began_at_ms`.
 )
-"""The oldest first. Each migration raises the data format by one, and never changes once
-released."""
+"""The oldest first. These are all migrations of the on-disk data format, each of which raises its
+version by one. Never change a migration that has been released."""
 
 FIRST_FORMAT: Final = 2
 """The oldest data format that can be migrated, which is that of release 0.1. Format 1 was used only
 during development, and had no fixed layout."""
 
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
-"""The format that this release writes."""
+"""The version of the on-disk data format that this release writes."""
 
 ROOTS_MAX: Final = 128
-"""Maximum number of tables and indexes that one upgrade adds to a database."""
+"""The maximum number of tables and indexes that one upgrade may add to a database. A page is
+allocated for each of them before the migration runs."""
 
 LOG_SCRIPTS: Final = [migration.log for migration in MIGRATIONS]
 STATE_SCRIPTS: Final = [migration.state for migration in MIGRATIONS]
@@ -78,8 +80,12 @@ def note_format(database: apsw.Connection, scripts: Sequence[Scripts]) -> None:
 def migrate(
     database: apsw.Connection, path: str, meta: Mapping[str, Any], scripts: Sequence[Scripts]
 ) -> None:
-    """Migrate a database up or down to `DATA_FORMAT`, within the caller's transaction. `meta` holds
-    the rows of its `meta` table. Raises `OtherVersion` before any change, and `apsw.Error`."""
+    """Upgrade or downgrade a database to this release's data format, within the caller's
+    transaction. `meta` holds the contents of its `meta` table.
+
+    Raises `OtherVersion`, before changing anything, if no migration is possible, and `apsw.Error`
+    if the SQL fails.
+    """
     found: int = meta["format"]
     if found == DATA_FORMAT:
         return
@@ -108,8 +114,9 @@ def migrate(
 def other_version(
     path: str, meta: Mapping[str, Any], what: str, found: int, own: int
 ) -> OtherVersion:
-    """Build the error for a database from an incompatible release. `what` names the number that
-    differs, such as "data format". The database has `found`, and this release has `own`."""
+    """Build the error for a database that was written by an incompatible release. `what` names the
+    kind of version that differs, such as "data format". `found` is the database's version, and
+    `own` is this release's."""
     remedy = (
         "Start that release or a later one, or restore an earlier backup into a new directory"
         if found > own

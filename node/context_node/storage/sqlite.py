@@ -1,23 +1,21 @@
-"""Opens the SQLite databases of a node, and detects their damage.
+"""Opens a node's SQLite databases, and detects corruption in them.
 
-Invariants
-- Every database is in WAL mode, without automatic checkpoints. No connection waits for a lock: each
-  store decides which thread uses its connections, so a held lock is an error.
-- When `open_database` returns, the file's name and all bytes recovered from its WAL are durable
-  (P9).
-- Every page is checked when it is read (`page_checksums.rs`), and `open_database` checks that no
-  durable commit is lost (`CommitMark`). Damage raises `StorageCorrupt` (P14).
+Every database is in WAL mode, without automatic checkpoints. Callers coordinate their own threads,
+so a connection fails instead of waiting for a lock. Opening a database makes everything recovered
+from its WAL durable (rule P9 in docs/internals/rules.md).
 
-The commit mark tells a corrupt WAL from a torn one. SQLite takes the first invalid frame of a WAL
-for its end. That is right after a power cut, and silently drops durable commits after damage. So a
-database counts its commits, and a second file, `NAME.db-mark`, has the number that is known to be
-durable. This is the persist record of Alagappan et al., "Protocol-Aware Recovery for
+Three kinds of damage raise `StorageCorrupt` (rule P14):
+
+- A damaged page. Each page has a checksum, which is verified on reading (`page_checksums.rs`).
+- Lost commits. SQLite treats the first invalid data in a WAL as its end. That is right after a
+  power cut, but silently drops commits if the WAL is corrupt. So each database counts its commits,
+  and a separate file, the *commit mark* (`NAME.db-mark`), records how many it must have.
+- A WAL that is lost after an interrupted checkpoint, when the database is inconsistent without it.
+  The commit mark also records whether a checkpoint is in progress.
+
+The commit mark counts only commits that are already durable, and is ignored if it is missing or
+damaged. It is the "persist record" of Alagappan et al., "Protocol-Aware Recovery for
 Consensus-Based Storage", FAST 2018, section 3.3.
-
-A checkpoint that was interrupted leaves old and new pages in the database, and only the WAL makes
-them whole. So the mark also says whether the WAL is needed.
-
-A mark never claims more than is durable. One that is missing or damaged claims nothing.
 """
 
 import ctypes
@@ -48,7 +46,8 @@ WAL_FRAME_BYTES: Final = PAGE_BYTES + 24
 """Size of one changed page in the WAL (https://sqlite.org/fileformat2.html, section 4.1)."""
 
 CACHE_BYTES_MIN: Final = 256 * 1024
-"""Minimum page cache of a database. A smaller one does not keep the inner pages of the B-trees."""
+"""The minimum size of SQLite's page cache for one database. A smaller cache could not keep the
+interior pages of the B-trees in memory."""
 
 WAL_KEEP_BYTES: Final = 16 * 1024 * 1024
 """After a checkpoint, SQLite reuses the WAL file. A file larger than this is cut to this size."""
@@ -62,25 +61,30 @@ _RECORD_BYTES = len(with_checksum(bytes(_RECORD.size)))
 
 @dataclass(frozen=True, slots=True)
 class DatabaseOptions:
-    """How one database is opened."""
+    """Options for opening a SQLite database."""
 
     synchronous: Synchronous
-    """FULL syncs the WAL at every commit, NORMAL only at a checkpoint, OFF never (for a test)."""
+    """When SQLite fsyncs the WAL: at every commit (FULL), only at checkpoints (NORMAL), or never
+    (OFF, for tests only)."""
     cache_bytes: int = CACHE_BYTES_MIN
-    """Page cache of this connection."""
+    """The size of the connection's SQLite page cache."""
     exclusive: bool = False
-    """Allow only one connection while the file is open. No shared-memory file is needed then."""
+    """Whether to use SQLite's exclusive locking mode, which allows only one connection but needs no
+    shared-memory file."""
     secure_delete: bool = False
-    """Overwrite freed bytes with zeros."""
+    """Whether SQLite overwrites deleted data with zeros."""
     statements: int = 48
     """Number of prepared statements that are cached, in [0, 512]."""
     disk: DiskAccess = REAL_DISK
 
 
 class CommitMark:
-    """A small file next to a database that counts its durable commits, so that lost commits are
-    detected. The database must have the table `meta`. All methods raise `OSError` and
-    `apsw.Error`."""
+    """Detects when a SQLite database has silently lost commits, for example through a corrupt WAL.
+
+    The database counts its commits in its `meta` table. This class keeps a copy of that count in a
+    small separate file, and compares the two when the database is opened. Any method may raise
+    `OSError` or `apsw.Error`.
+    """
 
     def __init__(self, database: str, disk: DiskAccess) -> None:
         """Read the file that records how many durable commits `database` must have. Do this before
@@ -118,19 +122,22 @@ class CommitMark:
 
     @staticmethod
     def count(connection: apsw.Connection) -> None:
-        """Increment the database's own commit counter, within the open transaction."""
+        """Increment the commit counter that is stored inside the database. Call this in each
+        transaction, so that lost commits can be detected later."""
         connection.execute(
             "INSERT INTO meta VALUES('commits', 1) ON CONFLICT DO UPDATE SET value=value+1"
         )
 
     def advance(self) -> None:
-        """Record that one more commit is durable. The new count survives a crash of the process at
-        once, but a power cut only after `sync`."""
+        """Add one to the commit count in the file next to the database, after a commit has become
+        durable. The file is written but not fsynced, so call `sync` to make the count survive a
+        power cut."""
         self._commits += 1
         self._write()
 
     def sync(self) -> None:
-        """Fsync the commit count. Another thread may call `advance` in the meantime."""
+        """Fsync the file that records how many commits the database must have. Another thread may
+        safely update the count during this call."""
         # Set before the sync, so that a concurrent `advance` leaves the flag cleared.
         self.is_synced = True
         try:
@@ -139,11 +146,14 @@ class CommitMark:
             pass  # The next write creates it again.
 
     def checkpoint(self, connection: apsw.Connection, *, truncate: bool = False) -> bool:
-        """Copy the WAL into the database durably, and update the file that counts the durable
-        commits. With `truncate`, also empty the WAL file. Returns False if a reader blocked the
-        checkpoint, and raises `StorageCorrupt` if a file is gone.
+        """Run a SQLite WAL checkpoint, and update the commit count that is kept next to the
+        database to detect data loss. With `truncate`, also empty the WAL file.
 
-        The last transaction must have called `count`, and no other may run during this call.
+        Return True on success, or False if a reader blocked the checkpoint. Raises `StorageCorrupt`
+        if the database or its WAL is missing.
+
+        No transaction may run during this call, and the previous one must have been recorded with
+        `count`.
         """
         self.check_file()
         try:
@@ -225,8 +235,9 @@ def connect(path: str, disk: DiskAccess, statements: int = 4) -> apsw.Connection
 
 
 def open_second_connection(path: str, disk: DiskAccess) -> apsw.Connection:
-    """Open a second connection to a database, for a worker thread, with `secure_delete` on. The
-    first connection must not be exclusive. Raises `apsw.Error`."""
+    """Open an additional connection to an already open database, for use in a worker thread. The
+    database must not be in exclusive locking mode. The new connection has SQLite's `secure_delete`
+    on. Raises `apsw.Error`."""
     connection = connect(path, disk, statements=16)
     connection.set_busy_timeout(0)
     connection.wal_autocheckpoint(0)
@@ -243,10 +254,10 @@ def open_second_connection(path: str, disk: DiskAccess) -> apsw.Connection:
 
 
 def abandon(connection: apsw.Connection) -> None:
-    """Close a connection without a checkpoint and without errors, for example to a file that is no
-    longer trusted.
+    """Close a SQLite connection without checkpointing its WAL, and ignore any errors. Use this, for
+    example, after an I/O error.
 
-    The next start reads the WAL, in which every frame has a checksum, and rewrites it before use.
+    No commits are lost, because the WAL is verified and recovered when the database is next opened.
     """
     try:
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
@@ -277,8 +288,8 @@ def check_pages(
 
 
 def pages_written(connection: apsw.Connection) -> int:
-    """Number of pages written by `connection` since it was opened. In WAL mode: frames of the
-    WAL."""
+    """Return the number of pages that `connection` has written since it was opened. In WAL mode,
+    this measures how much it has added to the WAL."""
     return connection.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)[0]
 
 
@@ -327,5 +338,6 @@ def _read_commits(connection: apsw.Connection) -> int:
 
 
 def _frames(connection: apsw.Connection) -> tuple[int, int]:
-    """Return the number of frames in the WAL, and how many of them are already checkpointed."""
+    """Return (the number of page writes in SQLite's WAL, how many of them have been
+    checkpointed)."""
     return connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)

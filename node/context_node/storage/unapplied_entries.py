@@ -1,9 +1,11 @@
 """Refuses to upgrade a data directory whose Raft log has entries that only an earlier release can
 apply.
 
-After a crash, the newest acknowledged writes may be only in the log. A release with different
-compaction rules could refuse them, or build different windows from them (H1, W5). The check runs
-before anything is migrated, so the earlier release can still open the directory (B6).
+After a crash, the newest acknowledged writes may exist only in the log. A release with different
+rules for building windows could reject those writes, or get different results from them. The check
+runs before anything is migrated, so the earlier release can still open the directory.
+
+This upholds the promises H1, W5 and B6 in docs/promises.md.
 """
 
 from collections.abc import Callable, Mapping
@@ -24,7 +26,7 @@ from context_node.storage.sqlite import abandon, connect
 from context_windows.compaction.revisions import OLDEST_REVISION
 
 RELEASE_BY_LEVEL = {1: "0.1", 2: "0.2"}
-"""For each version of log commands (feature level), the oldest release that supports it. Error
+"""Maps each older version of the cluster's protocol to the release that introduced it. Error
 messages use this to say which release to run."""
 
 
@@ -35,9 +37,12 @@ def check_unapplied_entries(
     log: apsw.Connection,
     meta: Mapping[str, Any],
 ) -> None:
-    """Raise `OtherVersion` if the log has an unapplied entry that only an earlier release can
-    apply, and `StorageCorrupt` if it is damaged. `meta` holds the rows of the log's `meta`
-    table."""
+    """Before an upgrade, raise `OtherVersion` if the Raft log has a pending entry that only an
+    earlier release can apply. Raises `StorageCorrupt` if the log is damaged.
+
+    `path`, `log` and `meta` are the log's file, connection and metadata. `state_path` returns the
+    path of a shard's database.
+    """
     for shard, found in read_log(log, path, RAFT_RECORDS).shards.items():
         outdated = [
             index
@@ -63,8 +68,9 @@ def _has_outdated_rules(data: bytes) -> bool:
 
 
 def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
-    """Whether the shard database at `state_path` has yet to apply the log entry `index`. Returns
-    False for a missing or damaged database, which startup handles later."""
+    """Return whether the shard database at `state_path` has yet to apply the Raft log entry
+    `index`. A missing or damaged database gives False, because a later step of the node's startup
+    deals with it."""
     if not disk.size(state_path):
         return False
     state = None

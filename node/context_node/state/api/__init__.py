@@ -1,1 +1,2 @@
-"""The interface of the state machine for its callers."""
+"""The request, response and error types that the rest of the node uses to work with stored
+chats."""

@@ -1,9 +1,12 @@
-"""Types for an answer that is being streamed: its draft, its writer's lease and its unsaved text.
+"""Types for a model's answer while it is being streamed.
 
-A *draft* is a message that can still be updated and has `"unfinished": true` in its metadata. Its
-last revision has an `ending` there instead. Both are ordinary metadata, so every format, the
-archive and backups carry them. Leases and unsaved text exist only in memory, and never reach the
-state machine.
+The app saves the answer repeatedly as it grows. Until the final save it is a *draft*: a message
+with `"unfinished": true` in its metadata. The final save replaces that field with an `ending`, such
+as `completed`. Because this is ordinary metadata, every format, the archive and backups preserve
+it.
+
+Meanwhile the app's worker holds a *lease*, which it renews to show that it is alive. Between saves,
+it can send new text straight to readers. Leases and unsaved text exist only in memory.
 """
 
 from collections.abc import Mapping
@@ -21,20 +24,20 @@ writes the answer keeps renewing that lease, to show that it is alive."""
 
 Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 Interruption = Literal["stopped", "failed", "abandoned"]
-"""The endings of an answer that the model did not finish."""
+"""The reasons why a streamed answer can end before the model has finished it."""
 
 LEASE_LEVEL: Final = 3
-"""The feature level (the protocol version that all nodes support) that a cluster needs for two
-features of live answers: leases, which detect a dead writer, and streaming text before it is
-saved."""
+"""The cluster protocol version that introduced heartbeats from the writers of live answers (leases)
+and the streaming of unsaved text. These features are used only once all nodes support this
+version."""
 
 LEASE_S: Final = 12
-"""The seconds for which the writer of a streaming answer may stay silent. If it neither saves the
-answer nor renews its lease in that time, the lease expires."""
+"""How many seconds an app that is streaming an answer may go without a save or a heartbeat. After
+that it is presumed dead, and loses its right to write the answer."""
 
 RENEW_S: Final = LEASE_S // 2
-"""The seconds between the requests by which the writer of a streaming answer shows that it is
-alive. The server holds such a request open for at most this long."""
+"""The interval, in seconds, at which an app sends heartbeats while it is streaming an answer.
+Heartbeats are long polls, so this is also the longest that the server holds one open."""
 
 PIECE_CHARS_MAX: Final = 8192
 """The maximum number of characters that a live answer may stream to its readers between two saves.
@@ -42,29 +45,38 @@ Readers get any further text with the next save."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The text that the unfinished answer `seq` has gained since its last save. Each piece replaces
-    the previous one, so a lost piece leaves no gap."""
+    """Text of a streaming answer that is sent to readers before it has been saved. `seq` identifies
+    the answer.
+
+    Each piece holds all the text since the last save, so it does no harm if an earlier piece was
+    lost.
+    """
 
     seq: Seq
     offset: Count
-    """Where the new text begins: the number of Unicode code points that are already saved in this
-    part of the answer."""
+    """The position in the answer's text at which `text` begins, in Unicode code points. Everything
+    before it has already been saved."""
     text: Annotated[str, msgspec.Meta(max_length=PIECE_CHARS_MAX)]
     part: Count = 0
-    """Which of the answer's `parts` the new text extends, counted from 0."""
+    """An answer is a list of content blocks, its `parts`. This is the index of the block to which
+    `text` is added."""
 
 
 class Renewal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A heartbeat from the writer of a streaming answer, which renews its lease (its right to write
-    the answer). `followed` and `draft_seq` repeat the previous response. The server waits up to
-    `wait_s` seconds for either to change, or for the lease to end, before it responds."""
+    """A heartbeat that an app sends while it is streaming an answer, to keep its right to write
+    that answer (its lease).
+
+    It is also a long poll. Copy `followed` and `draft_seq` from the previous response. The server
+    responds when one of them changes, when the lease ends, or after `wait_s` seconds.
+    """
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=RENEW_S)] = 0
     followed: bool = False
     draft_seq: Count = 0
     seq: Count = 0
-    """The seq of the newest message in the exchange that is being answered. Leases exist only in
-    memory, so a newly elected leader learns this number from the writer."""
+    """The seq of the newest message in the exchange that the app is answering. Each heartbeat
+    repeats it, because the server keeps it only in memory and would lose it when the leader
+    changes."""
 
 
 LeaseStatus = Literal["held", "stopped", "lost"]
@@ -75,24 +87,24 @@ class LeaseView(msgspec.Struct, frozen=True, gc=False):
     watching."""
 
     status: LeaseStatus
-    """Whether the writer of an answer may go on. `held`: yes. `stopped`: a user wants the answer to
-    end. `lost`: the lease has expired or was released, or another worker has it."""
+    """Whether the app may continue to write its streaming answer. `held` means that it may.
+    `stopped` means that a user has asked to stop the answer. `lost` means that its right to write
+    has expired, was released, or has passed to another worker."""
     followed: bool = False
-    """Whether anyone is streaming the answer, so that unsaved text is worth sending."""
+    """Whether any client is watching the answer live. If none is, the writer need not send new text
+    between saves."""
     draft_seq: Count = 0
-    """The seq of the unfinished answer, or 0 if there is none or it has been finalized or
-    erased."""
+    """The seq of the message in which the streaming answer is being saved. It is 0 if there is no
+    such unfinished message."""
 
 
 def with_piece(message: dict[str, Any], piece: Piece) -> dict[str, Any] | None:
-    """Return a copy of a stored message extended by streamed text, or None if the piece adds
-    nothing.
-
-    Streamed text and saves can arrive in any order, so the message may already have some of the
-    piece's text, or still lack the text before it.
-    """
+    """Return a copy of a partly saved answer with the newly streamed text in `piece` added. Return
+    None if that text is already there, or does not continue the saved text."""
     parts = message["parts"]
     text = parts[piece.part].get("text") if piece.part < len(parts) else None
+    # Pieces and saves can arrive in any order, so the message may already have the piece's text, or
+    # still lack the text before it.
     if type(text) is not str or not piece.offset <= len(text) < piece.offset + len(piece.text):
         return None
     if not piece.text.startswith(text[piece.offset :]):

@@ -47,7 +47,8 @@ class PolicyNotFound(ApiError):
 
 
 class ContextTombstoned(ApiError):
-    """The context is deleted: readable, but closed to writes until a PUT revives it."""
+    """A write was refused because the context has been soft-deleted. It can still be read, and a
+    PUT restores it."""
 
     code = "context_tombstoned"
 
@@ -60,15 +61,17 @@ class VersionConflict(ApiError):
 
 
 class SettingsNeeded(ApiError):
-    """The request sent only a hash of its settings, which does not match the context's. Nothing was
-    done; retry with the full settings."""
+    """To save bandwidth, a client may send a hash in place of its settings (model, budget and so
+    on). This error means that the server does not recognize the hash. Nothing was done, and the
+    client should retry with the full settings."""
 
     code = "settings_needed"
 
 
 class VersionGone(ApiError):
-    """A client asked for an earlier version of a window that can no longer be reconstructed. If a
-    restore lost that version, `details["oldest_version"]` is the oldest one available."""
+    """A client asked for an earlier version of a window that can no longer be reconstructed. If the
+    cause is a restore from a backup, `details["oldest_version"]` is the oldest version
+    available."""
 
     code = "version_gone"
 
@@ -80,13 +83,14 @@ class ContextExists(ApiError):
 
 
 class IdempotencyConflict(ApiError):
-    """The key or message id was used before with different content."""
+    """The request reuses an idempotency key or a message id, but with different content."""
 
     code = "idempotency_conflict"
 
 
 class PolicyDeleted(ApiError):
-    """The named policy is deleted. Contexts that use it keep it; new references are refused."""
+    """The request refers to a named policy that has been deleted. Only contexts that already used
+    the policy may keep it."""
 
     code = "policy_deleted"
 
@@ -104,7 +108,8 @@ class TooLarge(ApiError):
 
 
 class Overloaded(ApiError):
-    """A queue is full; nothing was done. `details["retry_after_s"]` is the delay before a retry."""
+    """The node is too busy and has refused the request without doing anything.
+    `details["retry_after_s"]` says how many seconds to wait before retrying."""
 
     code = "overloaded"
 
@@ -117,8 +122,8 @@ class RateLimited(ApiError):
 
 
 class StorageLimitExceeded(ApiError):
-    """The write does not fit into the storage limit of the API key; nothing was written. A retry
-    helps only after a purge."""
+    """The write was refused because it would exceed the API key's storage limit. Retrying helps
+    only after contexts have been permanently deleted to free space."""
 
     code = "storage_limit_exceeded"
 
@@ -151,20 +156,25 @@ BY_CODE: Mapping[str, type[ApiError]] = {
 
 
 class Stale(Unavailable):
-    """The context changed after the leader prepared the command, so nothing was done. The leader
-    normally prepares it again; otherwise the client sees `Unavailable`. `details["calls"]` may list
-    tool calls that the command must bring back into the window."""
+    """A write was rejected because its context changed while the write was passing through the Raft
+    log. Nothing was done.
+
+    The leader normally rebuilds the write from the current state and tries again. Otherwise the
+    client sees `Unavailable`. If the next attempt must first bring tool calls back into the window,
+    `details["calls"]` lists them.
+    """
 
 
 _STALE = "stale"
-"""The internal error code for a command whose context changed after the leader had prepared it.
-Clients see `unavailable` instead."""
+"""The internal error code for a write that was rejected because its context changed while the write
+was passing through the Raft log. Clients see `unavailable` instead."""
 
 BY_RESULT_CODE: Mapping[str, type[ApiError]] = {**BY_CODE, _STALE: Stale}
 
 
 def to_result(error: ApiError) -> ErrorResult:
-    """Convert an error to a result, so that applying a command never raises."""
+    """Convert an exception to an `ErrorResult` value. The state machine returns errors as values,
+    because applying a Raft log entry must never raise."""
     code = _STALE if type(error) is Stale else error.code
     return ErrorResult(code, error.message, dict(error.details))
 

@@ -1,7 +1,7 @@
-"""Changes to a message's metadata that were made after it was appended.
+"""Edits to a message's metadata after the message was appended.
 
-Stored messages are immutable, so the changes have a separate row, which is merged into the message
-when the history is read. Windows never include them.
+Stored messages are immutable, so the edits are kept in a separate database row and merged in when a
+client reads the history. Windows always show the original metadata.
 """
 
 from collections.abc import Mapping
@@ -14,41 +14,45 @@ PATCHED_BYTES_MAX: Final = 4 << 20
 appending them. It is limited because a fork or a backup copies all of it at once."""
 
 ROW_BYTES: Final = 64
-"""The bytes of overhead that each message with edited metadata counts towards
-`PATCHED_BYTES_MAX`."""
+"""The storage overhead, in bytes, that is charged for each message whose metadata has been edited.
+It counts towards a context's size limit for such edits."""
 
 NO_MEMBERS: Final = b"{}"
 
 
 class PatchedRow(NamedTuple):
-    """The patched metadata of one message of a context."""
+    """The database row that holds a client's later edits to one message's metadata."""
 
     seq: int
     revision: int
     """The value of the context's change counter (`revision`) when this message's metadata was last
     edited."""
     members: bytes
-    """A JSON object with the complete new value of each changed top-level field, or null for a
-    removed field."""
+    """The metadata fields that have been edited, as a JSON object. Each top-level field has its
+    complete new value, or null if it was removed."""
 
 
 def row_bytes(members: bytes) -> int:
-    """Return the bytes that the edits of one message's metadata count towards `PATCHED_BYTES_MAX`.
-    `members` is the JSON of the edited fields."""
+    """Return how many bytes one message's metadata edits use of the context's size limit for such
+    edits. `members` is the JSON of the edited fields."""
     return ROW_BYTES + len(members)
 
 
 def overlaid(appended: Mapping[str, Any], members: bytes) -> dict[str, Any]:
-    """Return a message's current metadata: the `appended` original with the patched fields
-    applied."""
+    """Return a message's current metadata. `appended` is the metadata that it was stored with, and
+    `members` is a JSON object of the fields that have been edited since."""
     patched: dict[str, Any] = msgspec.json.decode(members)
     both = {**appended, **patched}
     return {name: both[name] for name in both if name not in patched or both[name] is not None}
 
 
 def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, Any]) -> bytes:
-    """Apply a JSON merge patch to a message's metadata, and return all fields patched so far as
-    JSON."""
+    """Add a JSON merge patch to the earlier edits of a message's metadata, and return the combined
+    edits.
+
+    `appended` is the message's original metadata. `members` holds the earlier edits. Like the
+    result, it is a JSON object of the changed fields.
+    """
     present, patched = overlaid(appended, members), msgspec.json.decode(members)
     for name, value in patch.items():
         patched[name] = merged(present.get(name), value)
@@ -59,7 +63,7 @@ def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, 
 
 
 def merged(target: Any, patch: Any) -> Any:
-    """A JSON value after a merge patch (RFC 7396)."""
+    """Return the result of applying a JSON merge patch (RFC 7396) to `target`."""
     if not isinstance(patch, dict):
         return patch
     result = dict(target) if isinstance(target, dict) else {}

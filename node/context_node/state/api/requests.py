@@ -19,12 +19,17 @@ TOKEN_BUDGET_MAX = 10_000_000
 MessageName = int | str
 """The seq or the id of a message."""
 Shown = Literal["active", "visible", "all"] | int
-"""Which messages a read of the history returns, given that edits and regenerated answers make a
-chat branch. `active`: the current branch. `visible`: that branch without hidden messages. `all`:
-every branch. A seq: the newest branch that contains that message."""
+"""Selects which messages a read of the history returns. Editing a message or regenerating an answer
+creates a branch in a chat, so there are several choices:
+
+- `active`: the current branch.
+- `visible`: the current branch without its hidden messages.
+- `all`: every branch.
+- A seq: the newest branch that contains that message.
+"""
 
 FOLLOW_POLICY = 0
-"""The value of `token_budget` by which a client resets a context's budget and compaction thresholds
+"""A client sends this value as `token_budget` to reset a context's budget and compaction thresholds
 to those of its policy."""
 
 
@@ -55,18 +60,26 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """Whether to search for older messages that are relevant to the new user message, and quote
     them in the window. None lets the policy decide."""
     settings: "CallSettings | None" = None
-    """The settings sent with this request. None keeps the settings in force."""
+    """The settings, such as the model and token budget, that the client sent along with the
+    messages. None leaves the context's settings as they are."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
     lease: str | None = None
-    """When a streaming answer is saved, the id of the lease that gives this writer the right to
-    write it. The append is refused if the lease was revoked."""
+    """A worker that streams an answer into a chat holds a lease, which is its right to write that
+    answer. This is the lease's id, sent with each save. The append is refused if the lease was
+    revoked."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
-    """A request to switch a chat to another of the branches that edits and regenerated answers have
-    created. `relation` says where the chat then ends: at `message` (`head`), at its parent
-    (`before`), or at its newest descendant (`through`)."""
+    """A request to switch to another branch of a chat. Branches arise when a message is edited or
+    an answer is regenerated.
+
+    `relation` says which message becomes the last one of the chat:
+
+    - `head`: `message` itself.
+    - `before`: the parent of `message`.
+    - `through`: the newest descendant of `message`.
+    """
 
     relation: Literal["head", "before", "through"]
     message: MessageName
@@ -81,7 +94,8 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     format: str = "parts"
     """The message format of the response, such as `openai`; see `formats.FORMATS`."""
     model: str | None = None
-    """The model that gets the window; None for the context's own."""
+    """The model to which the client will send the window. None means the model in the context's
+    settings."""
     model_family: str | None = None
     """The real name of `model`, if that is an alias."""
     budget_tokens: int | None = None
@@ -95,11 +109,12 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     at_version: int | None = None
     """The version of the window to read, or None for the current one."""
     local: int | None = None
-    """If set, the node reads its own replica instead of asking the leader, provided that the
-    context has at least this version there. 0 accepts any version."""
+    """Allows a possibly stale read from this node's replica instead of the leader. The value is the
+    oldest version of the context that the client accepts, so 0 accepts any. None reads from the
+    leader."""
     nearest: Literal["earlier", "later"] | None = None
-    """Whether to fall back to an earlier or a later version if `at_version` is no longer
-    available."""
+    """If the client asks for a past version of the window that is no longer available, whether to
+    return the nearest earlier or later version instead."""
     has_references: bool = False
     """Whether files are returned as URL paths instead of inline content."""
     has_segments: bool = True
@@ -119,8 +134,8 @@ class Delta(msgspec.Struct, frozen=True, gc=False):
 
     message_id: str
     base_version: int
-    """The context version that the previous save of this message returned. It identifies the text
-    that this update continues."""
+    """The context's version as returned by the previous save of this streaming message. It tells
+    the server which saved text the new text is to be added to."""
     changes: Sequence[NewText]
     open: bool = True
     window_version: int | None = None
@@ -166,21 +181,24 @@ class PutContext(msgspec.Struct, frozen=True):
     default_metadata: Mapping[str, Any] | None = None
     """Default values for the context's metadata. Each field is added only if it is missing."""
     retention: str | None = None
-    """How long the context is kept without a write. An empty string removes the setting."""
+    """How long the context is kept after its last write, such as `30d`. An empty string removes the
+    setting."""
 
 
 class CallSettings(msgspec.Struct, frozen=True):
     """Settings, such as the model and budget, that a client sends along with an append or a read.
     They override the context's permanent settings until another request sends different ones.
 
-    If the request creates the context, they become permanent. `retention` and `default_metadata`
-    always do.
+    If the request creates the context, they become its permanent settings. `retention` and
+    `default_metadata` are always stored permanently.
     """
 
     given: PutContext | None = None
-    """The settings, or None if the request sent only their `hash`."""
+    """The settings (model, budget and so on) that the request contains. None if the client sent
+    only a hash of settings that it had sent before."""
     hash: str = ""
-    """The client's hash of the settings, or empty if it sent none."""
+    """A hash that the client computed of its settings, which later requests can send in place of
+    the full settings. Empty if the client sent no hash."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):
@@ -199,17 +217,19 @@ class Usage(msgspec.Struct, frozen=True):
     provider's count. None means the count of the current window."""
     key: str | None = None
     is_sum: bool = False
-    """Whether the provider's `input_tokens` is a sum over several passes of the model, and so does
-    not measure a single window."""
+    """True if the provider ran the model several times for one request and reported the total as
+    `input_tokens`. Such a total is not the size of one window."""
 
 
 class Compact(msgspec.Struct, frozen=True):
-    """A client's request to replace messages in the window, usually by a summary
+    """A client's request to replace messages in the window, usually with a summary
     (docs/using/windows.md, "Summaries").
 
-    `replacement` replaces the inclusive seq range `covers`, or everything up to `through_seq`, or
-    by default the whole window. With `rebuild`, the window is instead built again from the history,
-    and only `if_version` may be given too.
+    By default, `replacement` replaces the whole window. To replace less, give an inclusive range of
+    seqs in `covers`, or only the last seq in `through_seq`.
+
+    Alternatively, `rebuild` builds the window afresh from the history. It can be combined only with
+    `if_version`.
     """
 
     replacement: Sequence[NewMessage] = ()
@@ -218,12 +238,14 @@ class Compact(msgspec.Struct, frozen=True):
     if_version: int | None = None
     rebuild: bool = False
     replace_system: bool = False
-    """When a client replaces the window from its start, whether the system messages that it sends
-    become the new system prompt. If not, they are turned into user messages."""
+    """Whether system messages in `replacement` become the window's new system prompt. If false,
+    they are turned into user messages. This matters only when the start of the window is being
+    replaced."""
     key: str | None = None
     if_incarnation: int | None = None
-    """If set, the request fails if the context has been purged and created again since this value
-    was read."""
+    """Guards against changing the wrong chat if a context was purged and its id reused. A recreated
+    context gets a new `incarnation` number, and the request fails unless the current number equals
+    this value. None skips the check."""
 
 
 FORKED_FROM, FORKED_AT_SEQ = "forked_from", "forked_at_seq"
@@ -232,9 +254,12 @@ Clients can change them, so they cannot be trusted."""
 
 
 class Fork(msgspec.Struct, frozen=True):
-    """Copy a context's branch up to message `seq` into a new context. None means the newest
-    complete message. `metadata` replaces the source's, and `FORKED_FROM` and `FORKED_AT_SEQ` are
-    added to it."""
+    """A request to copy a conversation, up to message `seq`, into a new context. If `seq` is None,
+    the copy ends at the newest finished message.
+
+    If `metadata` is given, the copy gets it instead of the original's metadata. The fields
+    `forked_from` and `forked_at_seq` are added to say where the copy came from.
+    """
 
     seq: int | None = None
     metadata: Mapping[str, Any] | None = None
@@ -248,7 +273,8 @@ class PreviewPolicy(msgspec.Struct, frozen=True):
     settings: PutContext
     messages: Sequence[NewMessage] = ()
     has_window: bool = False
-    """Whether the response includes the final window under the old and the new settings."""
+    """Whether the preview also returns the resulting windows themselves: one for the current
+    settings and one for the proposed settings."""
     format: str | None = None
 
 
@@ -257,10 +283,10 @@ ListOrder = Literal["id", "-last_message_at", "-updated_at"]
 
 
 class ListContexts(msgspec.Struct, frozen=True):
-    """One page of the list of contexts.
+    """A request for one page of the list of contexts.
 
-    `metadata` maps top-level keys to the text that their scalar value must have. `limit` is in [1,
-    1000]. `cursor` is opaque and comes from the previous page.
+    `metadata` filters by top-level fields, whose values are compared as text: `{"user": "42"}`.
+    `limit` is in [1, 1000]. `cursor` is opaque and comes from the previous page.
     """
 
     prefix: str = ""
@@ -288,4 +314,5 @@ class PutPolicy(msgspec.Struct, frozen=True):
     retention: str = ""
     recall: Recall | None = None
     checks_key: bool = True
-    """Whether to check that the node can read the API key that `config` refers to."""
+    """A policy's `config` can refer to an API key, for example for the model that writes summaries.
+    If this is true, the node checks that it can read that key before it stores the policy."""

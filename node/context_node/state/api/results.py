@@ -13,9 +13,12 @@ from context_node.state.api.searches import RecallResult
 class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     """The result of an append: the seqs of the new messages, and the context's new version.
 
-    `forced` means that messages had to be evicted to keep the budget, although the policy leaves
-    compaction to the client (W1). `budget` is the context's (token budget, tokenizer), and is set
-    if the request allowed creating the context.
+    Some policies leave it to the client to shorten the window. `forced` is true if the store
+    nevertheless had to drop messages from the window to stay within the token budget (promise W1 in
+    docs/promises.md).
+
+    `budget` is the context's (token budget, tokenizer). It is set only for requests with
+    `create=true`.
     """
 
     first_seq: int
@@ -37,8 +40,11 @@ class Rewritten(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The result of creating or updating a context or a named policy. A policy has only one change
-    counter, which is given as both `version` and `revision`."""
+    """The result of creating or updating a context or a named policy.
+
+    For a context, `version` and `revision` are the new values of its two change counters. A policy
+    has only one counter, so both fields hold the same number.
+    """
 
     created: bool
     version: int
@@ -50,7 +56,8 @@ class Done(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class ErrorResult(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """An error as a value. `code` is that of a class in `errors.py`."""
+    """The result of a command that failed. `code` identifies the matching exception class in
+    `errors.py`, such as `context_not_found`."""
 
     code: str
     message: str
@@ -64,8 +71,9 @@ class NodeNumber(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The result of starting a run of a summarizer or webhook: the run's number, and the version of
-    the window that it reads."""
+    """The result of recording that a summarizer or webhook is about to be called to shorten a
+    window. `number` identifies that call, and `version` is the version of the window that it works
+    on."""
 
     number: int
     version: int

@@ -9,19 +9,30 @@ import msgspec
 from context_node.state.api.fields import Count, Seq, Timestamp
 
 Coverage = Literal["off", "complete", "partial", "unavailable"]
-"""How far a search used embeddings: `off` without an embedding model, `complete` for all finished
-messages, `partial` for some, and `unavailable` if the model failed or timed out."""
+"""Whether a search could use embeddings in addition to keywords.
+
+- `off`: no embedding model is configured.
+- `complete`: all finished messages had embeddings.
+- `partial`: only some messages had embeddings.
+- `unavailable`: the embedding model failed or timed out.
+"""
 
 
 def least_coverage(parts: Iterable[Coverage]) -> Coverage:
-    """Return how fully a search used embeddings, given that status for each of its sub-searches.
-    The worst status wins: `complete` and `partial` give `partial`."""
+    """Return the worst of several statuses that say how fully a search could use embeddings. For
+    example, `complete` and `partial` give `partial`. This is used when the results of several
+    searches are merged."""
     return max(parts, key=get_args(Coverage).index, default="off")
 
 
 class SearchContexts(msgspec.Struct, frozen=True):
-    """Search the contexts that match `prefix` and `metadata`. Deleted contexts and inactive
-    branches are skipped. `limit` and `per_context` are in [1, 100]."""
+    """A request to search for `text` in the messages of many contexts, selected by id `prefix` and
+    `metadata`.
+
+    `limit` caps the total number of results, and `per_context` the number from one context. Both
+    are in [1, 100]. Deleted contexts are skipped, and so are messages that are not on a chat's
+    current branch.
+    """
 
     text: str
     prefix: str = ""
@@ -31,13 +42,13 @@ class SearchContexts(msgspec.Struct, frozen=True):
 
 
 class Hit(msgspec.Struct, frozen=True):
-    """A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
-    the message, and it cannot be read now."""
+    """One search result: a message that matches the query. `role`, `snippet` and `inserted_at` are
+    null if the message has moved to the archive and the archive is unavailable."""
 
     context_id: str
     seq: Count
-    """The seq of the matching message. It is 0, with the role `title`, if the context's title
-    matches."""
+    """The seq of the matching message. If the match is in the context's title instead, this is 0
+    and `role` is `title`."""
     score: float
     """The relevance, where higher is better. Scores are comparable only within one response."""
     role: str | None
@@ -55,31 +66,34 @@ def bare_hit(context_id: str, seq: int, score: float) -> Hit:
 
 
 class Hits(msgspec.Struct, frozen=True):
-    """The results, the best first. `complete` is false if some messages were not searched: there
-    are too many contexts, or the index is still being built."""
+    """The results of a search, best match first. `complete` is false if some messages were not
+    searched, because there are too many contexts or the index is still being built."""
 
     results: list[Hit]
     complete: bool
     embeddings: Coverage
-    """Whether the search also used embeddings. `partial`: only for some messages. `unavailable`:
-    the embedding model failed or timed out."""
+    """Whether the search used embeddings in addition to keywords. `partial` means that only some
+    messages had embeddings, and `unavailable` that the embedding model failed or timed out."""
 
 
 PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A message from which something was copied or learned. As the source of a remembered fact
-    about a user, it stands for the whole conversation up to that message."""
+    """Identifies the message that a quote or a remembered fact about a user came from. A fact may
+    be based on anything in that chat up to this message."""
 
     context_id: str
     seq: Seq
 
 
 class ProfileEntry(msgspec.Struct, frozen=True):
-    """A remembered fact about a user. `sources` lists the chats in which the fact was written or
-    corrected, each with the seq that the chat had reached. Purging such a chat, or erasing a
-    message up to that seq, erases the fact too."""
+    """A fact that is remembered about a user across chats.
+
+    `sources` lists the conversations in which the fact was learned or corrected, each as a context
+    id and its last seq at the time. If any message up to that point is erased or purged, the fact
+    is erased too.
+    """
 
     id: Seq
     text: str
@@ -88,12 +102,14 @@ class ProfileEntry(msgspec.Struct, frozen=True):
 
 
 class Profile(msgspec.Struct, frozen=True):
-    """What is remembered about a user, the oldest first. The context `context_id` stores it."""
+    """The facts that are remembered about a user across chats, oldest first. `context_id` names the
+    context in which they are stored."""
 
     context_id: str
     entries: list[ProfileEntry]
     chars_max: Count
-    """The maximum total length of all entries, in characters."""
+    """The maximum total length, in characters, of the facts that can be remembered about one
+    user."""
 
 
 When = Literal["asked", "auto", "always"]
@@ -107,10 +123,14 @@ Skipped = Literal[
     "search_off",
     "search_failed",
 ]
-"""Why no older messages were quoted in the window for a user's question. `not_needed`: the window
-already has all messages, or a good enough match. `no_match`: nothing outside the window matches.
-`no_room`: the messages that must stay fill the budget. The other values mean that the search failed
-or is off."""
+"""When a user asks a question, the store can search older messages and quote them in the window.
+These are the reasons why it may quote nothing:
+
+- `not_needed`: the window already has all messages, or a good enough match.
+- `no_match`: nothing outside the window matches.
+- `no_room`: the token budget has no room for quotes.
+- Any other value: the search failed or is turned off.
+"""
 
 TOKENS_MAX = 32_000
 """The maximum tokens of older messages that may be quoted in a window for one user question. It is
@@ -138,24 +158,27 @@ class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The older messages that an append has quoted in the window to help answer the user's
-    question, and their size in tokens. If there are none, `skipped` says why. Returned only to API
-    keys with the scope `read`."""
+    """Lists the older messages that the store found and quoted in the window to help answer a new
+    user message. `tokens` is the size of the quotes. If nothing was quoted, `skipped` says why.
+    Returned only to API keys with the scope `read`."""
 
     seqs: tuple[Seq, ...]
     tokens: Count
     skipped: Skipped | msgspec.UnsetType = msgspec.UNSET
     embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
-    """Whether the search also used embeddings. Present only if the node has an embedding model."""
+    """Whether embeddings were used, in addition to keywords, to find older messages that are
+    relevant to the user's question. Present only if the node has an embedding model."""
     other_contexts: tuple[str, ...] = ()
-    """The ids of the other contexts from which messages were quoted."""
+    """The ids of the user's other chats from which messages were quoted in this chat's window."""
     partial: bool = False
-    """Whether some of the user's other contexts could not be searched, because they kept changing
-    or their shard was slow or unavailable."""
+    """True if the store looked for relevant messages in the user's other chats, but had to skip
+    some chats. That happens if a chat keeps changing, or if its shard is slow or unavailable."""
     profile: Literal["added", "no_room"] | msgspec.UnsetType = msgspec.UNSET
-    """Whether the user's profile was added to the window. It is added whole or not at all."""
+    """Whether the facts remembered about the user were added to the window. `no_room` means that
+    they did not all fit, so none were added."""
 
 
 def skipped(reason: Skipped) -> RecallResult:
-    """Return a result that says why nothing was recalled."""
+    """Return a result that says that no older messages were quoted in the window for a user's
+    question, and why."""
     return RecallResult((), 0, reason)

@@ -7,8 +7,8 @@ import msgspec
 from context_windows.formats.reading.usage import TokenUsage
 
 MODELS_MAX: Final = 32
-"""The number of models for which a context keeps separate usage totals. Further models share
-`OTHER_MODELS`."""
+"""The maximum number of models for which a context keeps separate token usage totals. Any further
+models are counted together under the name `other`."""
 
 OTHER_MODELS: Final = "other"
 
@@ -21,7 +21,7 @@ class Payer(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The tenant and API key to which a model call is attributed."""
 
     prefix: str = ""
-    """The tenant's prefix of context ids."""
+    """Identifies the tenant, by the prefix with which all of its context ids begin."""
     key_id: str = ""
     """The id of the API key, or empty if the store called the model itself."""
 

@@ -1,7 +1,7 @@
-"""Results of reads: contexts, policies, windows, pages of a history, and frames of a stream.
+"""The types that reads return: contexts, policies, windows, pages of messages and stream events.
 
-Most are also the bodies of HTTP responses, so their docstrings are descriptions in the OpenAPI
-document. A field that is `UNSET` is absent from the JSON.
+Most are also the bodies of HTTP responses, so their docstrings appear in the OpenAPI document. A
+field that is `UNSET` is absent from the JSON.
 """
 
 from collections.abc import Sequence
@@ -30,13 +30,14 @@ from context_windows.preparation.fields import JsonObject
 
 
 def shown_setting(json: bytes) -> Any:
-    """Decode stored instructions or tools for a response. Return `UNSET` if there are none."""
+    """Decode the stored JSON of a system prompt or of tool definitions, for use in an API response.
+    Empty bytes give `UNSET`, which omits the field from the response."""
     return msgspec.json.decode(json) if json else UNSET
 
 
 class UsageSum(msgspec.Struct, frozen=True):
-    """Tokens as providers counted them. `input_tokens` includes those of the cache, and
-    `output_tokens` includes the reasoning."""
+    """Total token usage, as reported by model providers. `input_tokens` includes cached tokens, and
+    `output_tokens` includes reasoning tokens."""
 
     input_tokens: Count
     output_tokens: Count
@@ -57,9 +58,12 @@ class PolicyView(msgspec.Struct, frozen=True):
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """The status of a context's latest call to its summarizer or webhook. A `running` call times
-    out at `until`. `failures` counts the failed calls since the last success, and the next call
-    waits until `retry_at`."""
+    """A policy can call a summarizer or a webhook to shorten the window. This is the status of the
+    latest such call for a context.
+
+    A `running` call times out at `until`. `failures` counts the failed calls since the last
+    success, and `retry_at` is the earliest time of the next attempt.
+    """
 
     state: Literal["running", "done", "failed"]
     covers: list[Seq]
@@ -70,14 +74,16 @@ class CompactionView(msgspec.Struct, frozen=True):
 
 
 class ContextView(msgspec.Struct, frozen=True):
-    """A context's settings, counters and times. The settings are those in force, which the last
-    call may have overridden.
+    """A context's current settings, counters and timestamps. The settings include any overrides
+    that were sent with an append or a read.
 
     `used_tokens` is the size of the window, including `instructions_tokens` and `tools_tokens`.
-    `preview` is the start of the first user message with text. `last_message_at` is null without
-    messages. `instructions` and `tools` are returned only when you get, put or create a single
-    context. For an API key without the scope `read` they are absent, `metadata` is empty, and
-    `preview` is null.
+    `preview` is the start of the first user message with text. `last_message_at` is null if there
+    are no messages. `instructions` and `tools` are returned only when you get, put or create a
+    single context.
+
+    An API key without the scope `read` sees no content: `instructions` and `tools` are absent,
+    `metadata` is empty, and `preview` is null.
     """
 
     id: str
@@ -93,19 +99,21 @@ class ContextView(msgspec.Struct, frozen=True):
     incarnation: str
     last_seq: Count
     head_seq: Annotated[int, Meta(ge=0)]
-    """The last message of the active branch."""
+    """The seq of the last message on the chat's current branch. A chat has several branches if
+    messages were edited or regenerated."""
     archived_seq: Count
     used_tokens: Count
     created_at: Timestamp
     updated_at: Timestamp
     tombstoned_at: Timestamp | None
     usage: dict[str, UsageSum]
-    """The total token usage of the messages on all branches, by model."""
+    """The total token usage by model, including that of answers that were later replaced by an edit
+    or a regeneration."""
     last_message_at: Timestamp | None
     preview: str | None
     own_settings: JsonObject
-    """The context's own settings, which apply unless a request overrides them. A budget or
-    tokenizer that comes from the model is omitted."""
+    """The context's permanent settings, without the overrides that an append or a read can send.
+    The budget and tokenizer are omitted if they are only the model's defaults."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET
@@ -118,7 +126,8 @@ class ContextView(msgspec.Struct, frozen=True):
     retention: Retention | UnsetType = UNSET
     expires_at: Timestamp | UnsetType = UNSET
     cleared_seq: Count | UnsetType = UNSET
-    """The seq up to which clearing the context has hidden messages from the model."""
+    """Clearing a context hides its earlier messages from the model. This is the seq up to which the
+    context has been cleared."""
     withheld_seq: Count | UnsetType = UNSET
     """Messages up to this seq are never quoted in the user's other chats, because they may mention
     a remembered fact that has since been deleted or corrected."""
@@ -139,8 +148,9 @@ class ContextPage(NamedTuple):
 
 
 class NamedPolicyView(msgspec.Struct, frozen=True):
-    """A named policy. `generation` increases by one with each change. Without the scope `admin`,
-    the parts of `config` that can hold credentials are `[redacted]`."""
+    """A policy that is stored under a name, so that many contexts can share it. `generation`
+    increases by one with each change. Values in `config` that can hold credentials are shown as
+    `[redacted]`, unless the API key has the scope `admin`."""
 
     name: str
     generation: int
@@ -158,23 +168,25 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     retention: Retention | UnsetType = UNSET
     recall: Recall | UnsetType = UNSET
     retention_begins_at: Timestamp | UnsetType = UNSET
-    """When the policy's `retention` starts to purge contexts that already existed when it was set.
-    The delay leaves time to undo a mistake."""
+    """Setting a retention period on a policy does not delete existing contexts at once, so that a
+    mistake can be undone. This is the time from which they can be deleted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Messages of a history as JSON, in the requested order. `next_seq` starts the next page; None
-    at the end."""
+    """One page of a chat's messages, each encoded as JSON. `next_seq` is the seq at which the next
+    page starts, or None on the last page."""
 
     messages: Sequence[bytes]
     last_seq: int
     next_seq: int | None
     head_seq: int
     previous: int | None
-    """The oldest seq of the page, if there are older messages."""
+    """The cursor for paging to older messages: the lowest seq on this page, or None if there are no
+    older messages."""
     next: int | None
-    """The newest seq of the page, if there are newer messages."""
+    """The cursor for paging to newer messages: the highest seq on this page, or None if there are
+    no newer messages."""
     siblings: dict[int, list[int]]
     """For each message on the page that was edited or regenerated, the seqs of all its variants,
     including its own."""
@@ -192,10 +204,12 @@ class Segment(msgspec.Struct, frozen=True):
 class Explained(msgspec.Struct, frozen=True):
     """Explains why a range of messages is in the window, or missing from it.
 
-    The messages got their `state` at `version`. `reason` names the exceeded limit or the request
-    that caused this. A `recalled` message is quoted before the user message `question_seq`.
-    `identifiers` and `notes` are what the window still keeps of these messages, and `saved_tokens`
-    is what compressing them has saved.
+    `state` says what happened to the messages, and `version` in which version of the window.
+    `reason` names the limit or the request that caused it.
+
+    If the messages were quoted to help answer a later question, `question_seq` is that question. If
+    they were dropped or shortened, `identifiers` and `notes` list the details that the window still
+    keeps. `saved_tokens` is the number of tokens saved by compressing them.
     """
 
     from_seq: Seq
@@ -226,11 +240,12 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     prefix_hash: str
     stable_through_seq: Count
     rewritten_version: Annotated[int, Meta(ge=0)]
-    """The version at which the window last changed other than by growing at its end, or 0 if it
-    never has."""
+    """The most recent version in which existing content of the window changed, for example because
+    old messages were dropped. It is 0 if messages have only ever been appended."""
     rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
-    """The messages whose stored reasoning may be invalid, because the window before them changed
-    after the model wrote them. Each entry is [first seq, last seq, version of the change]."""
+    """Some providers reject a model's earlier reasoning if the messages before it have since
+    changed. This lists the ranges of messages that may be affected, each as [first seq, last seq,
+    window version of the change]."""
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -240,8 +255,8 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     explanation: list[Explained] | UnsetType = UNSET
     stale_thinking: list[Seq] | UnsetType = UNSET
     """The seqs of the messages whose reasoning the model would reject, because the messages before
-    them have changed. Every format except `parts` already omits that reasoning. Present only if you
-    read with `explain`."""
+    them have changed. That reasoning is omitted automatically unless you read with `format=parts`.
+    Present only if you read with `explain`."""
     cache_breakpoints: str | UnsetType = UNSET
     """Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`.
     Present only if you read with `explain`."""
@@ -251,9 +266,9 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies this window. Send it as `base` with your next read to get only what has changed.
     Present only if this request had a `base` too."""
     keep: dict[str, int | bool] | UnsetType = UNSET
-    """If you asked only for the changes since your last window, what to reuse from each field of
-    that window. A number means: keep that many leading elements, and append those in this response.
-    `true` means that the field is unchanged and was not sent."""
+    """If you asked only for the changes since your last read, this says how to rebuild each field
+    of the window. For example, `{"messages": 8, "tools": true}` means: keep your first 8 messages,
+    append those in this response, and reuse your `tools` unchanged."""
 
 
 class WindowJson(msgspec.Struct, frozen=True, array_like=True):
@@ -266,18 +281,20 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     etag: str
     version: int
     file_keys: frozenset[str] = frozenset()
-    """The JSON has placeholders where the content of files belongs. Only those marked with one of
-    these keys are real placeholders; see `file_stubs`."""
+    """The window's JSON has placeholders where the content of attached files belongs. A genuine
+    placeholder contains one of these keys, which tells it apart from user text that only looks like
+    one. See `file_stubs`."""
 
     @property
     def body(self) -> bytes | None:
-        """The JSON in one piece."""
+        """The whole JSON body of the response, or None if the client's ETag shows that it already
+        has this window."""
         return None if self.pieces is None else b"".join(self.pieces)
 
 
 class TrialResult(msgspec.Struct, frozen=True):
-    """The result of replaying a conversation under some settings: the size of its final window, and
-    the messages that are left out (`leaves`)."""
+    """The result of simulating a policy on a conversation. `used_tokens` is the size of the
+    resulting window, and `leaves` lists the ranges of messages that it leaves out."""
 
     used_tokens: Count
     over_budget: bool
@@ -286,15 +303,17 @@ class TrialResult(msgspec.Struct, frozen=True):
     """The messages that have left the window but are covered by a summary or another
     replacement."""
     rewrites: Annotated[int, Meta(ge=0)]
-    """How often the window changed other than by growing at its end."""
+    """The number of times that the simulated window changed other than by an append, for example by
+    dropping old messages."""
     stable_share: Annotated[float, Meta(ge=0, le=1)]
     """The share of all input tokens that a prompt cache could serve from the previous call."""
     window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
 
 
 class PolicyPreview(msgspec.Struct, frozen=True):
-    """A conversation replayed under its present settings (`before`) and under the new ones. Of a
-    very long conversation only the newest messages are replayed, from `from_seq` on."""
+    """Compares the windows that a conversation gets with its current settings (`before`) and with
+    proposed settings (`after`). If the conversation is very long, only the messages from `from_seq`
+    on are used."""
 
     from_seq: Seq
     last_seq: Count
@@ -304,9 +323,12 @@ class PolicyPreview(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One server-sent event for a client that follows a context. `event` is its type: message,
-    delta or branch, which have a `seq`, or context, compaction, tombstoned, purged or gap. `data`
-    is JSON."""
+    """One server-sent event for a client that is watching a context. `event` is its type, and
+    `data` is its JSON payload.
+
+    The types `message`, `delta` and `branch` have a `seq`. The types `context`, `compaction`,
+    `tombstoned`, `purged` and `gap` do not.
+    """
 
     event: str
     seq: int | None
@@ -320,7 +342,8 @@ class Totals(msgspec.Struct, frozen=True, gc=False):
     contexts: int = 0
     messages: int = 0
     bytes: int = 0
-    """The uncompressed size of one copy of the contexts, as counted for storage limits."""
+    """The total size of the contexts in bytes, before compression and replication. Storage limits
+    apply to this number."""
 
     def __add__(self, other: "Totals") -> "Totals":
         return Totals(

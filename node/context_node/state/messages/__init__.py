@@ -1,8 +1,8 @@
-"""Operations on messages that only a store needs. The library reads their parts.
+"""Helpers for stored messages that the server needs beyond those in the `context_windows` library.
 
-- `texts` gives the text of a message, for search and summaries.
-- `histories` writes stored messages in the format of an SDK.
-- `inline_files` takes the base64 of files out of a request, and writes it into a response.
-- `file_references` replaces a file by its path, and a path by its file.
+- `texts` extracts the text of a message, for search and summaries.
+- `histories` converts stored messages to the format of an SDK.
+- `inline_files` takes base64 files out of requests, and puts them back into responses.
+- `file_references` lets clients refer to a stored file by its URL path.
 - `dictionary` helps to compress stored messages.
 """

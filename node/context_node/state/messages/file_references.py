@@ -1,9 +1,11 @@
-"""Converts between the file placeholders (stubs) in stored messages and the references that clients
-see.
+"""Lets clients read and send an attached file as a URL path instead of its content.
 
-A reference is a file's path, `/v1/contexts/{id}/files/{sha256}`. It is written and accepted only as
-the whole value of a field that is meant for a file. So text is never mistaken for a reference, and
-a message that was read with references can be appended without loss.
+Files are stored apart from their messages, which keep a placeholder (a *stub*). This module
+converts between stubs and *references*, which are paths like `/v1/contexts/{id}/files/{sha256}`.
+
+A reference must be the whole value of a field that is meant for a file. Ordinary text is therefore
+never mistaken for one, and a message that was read with references can be appended again without
+loss.
 """
 
 import re
@@ -27,11 +29,12 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
-    """Prepare the JSON of stored messages for a client. Stored messages have placeholders instead
-    of files, marked by internal `keys`, and the fields that list these keys are removed.
+    """Prepare the JSON of stored messages for a client, by removing the internal fields that track
+    attached files.
 
-    If `references_to` is a context id, the placeholders of attachments become download paths in
-    that context. The caller fills the remaining placeholders with the files' content.
+    Stored messages have placeholders instead of files, and `keys` identifies the genuine ones. If
+    `references_to` is a context id, attachments become download paths under that context. The
+    caller must replace any remaining placeholders with the files' content.
     """
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
@@ -45,8 +48,12 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
 
 
 def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
-    """Find the fields that refer to a stored file by its path, each with the file's digest. Raises
-    `FormatError` if such a field cannot hold inline content."""
+    """Find the fields in a client's messages that refer to an already stored file by its URL path.
+    Return (field, the file's SHA-256) pairs.
+
+    Raises `FormatError` if a path is in a field for external links, because the model provider
+    could not download it.
+    """
     found = []
     for holder, name in file_fields(messages):
         if match := _REFERENCE.fullmatch(holder[name]):
@@ -64,6 +71,7 @@ def _is_link(holder: dict[str, Any], name: str) -> bool:
 
 
 def put_stub(field: FileField, stub: Stub, media_type: str) -> None:
-    """Replace a file's path in a message by the placeholder that is stored for the file."""
+    """Set a message's file field to `stub`, the placeholder that stands for a separately stored
+    file. If the field expects a URL, the placeholder is wrapped in a data URL."""
     holder, name = field
     holder[name] = f"data:{media_type};base64,{stub.text}" if name in URL_FIELDS else stub.text

@@ -21,7 +21,8 @@ from context_windows.messages.shapes import FormatError, Message
 
 
 class Traced(NamedTuple):
-    """A message in the format of an SDK."""
+    """A message that was converted to an SDK's format, paired with the stored message that it came
+    from."""
 
     origin: Message
     """The stored message that was converted, or the first of them if several were merged."""
@@ -60,14 +61,14 @@ def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
 
 
 def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
-    """The names of the called tools by call id."""
+    """Map the id of each tool call in `messages` to the name of the tool."""
     pieces = (piece for message in messages for piece in to_pieces(message))
     return {piece.call_id: piece.name for piece in pieces if piece.kind == CALL}
 
 
 def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """Group the turns of a conversation by the stored message that they came from. One stored
-    answer gives several turns if it has several steps with tool calls."""
+    """Group consecutive turns that came from the same stored message. A turn is one step of a
+    conversation, so an answer with several rounds of tool calls consists of several turns."""
     group: list[Turn] = []
     for turn in turns:
         if group and _said(group[-1])[-1].message is not _said(turn)[0].message:

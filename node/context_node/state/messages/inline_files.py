@@ -1,13 +1,14 @@
-"""Extracts base64 files from a request's JSON before it is parsed, and writes them back.
+"""Extracts base64 files from a request's JSON before it is parsed, and encodes them again for
+responses.
 
     for found in find_files(body, rest_bytes_max):
         if found is not None:
             ...    # body[found.start : found.end] is the base64 of b"".join(found.content)
 
-Any long run of base64 counts as a file, so no format needs its own code, and the parser sees only
-the rest. Whether a model gets it as a file or as text is decided later (`file_fields`).
+Any long run of base64 counts as a file, so this works for every SDK's format. Whether the model
+receives it as a file or as text is decided later, by `file_fields`.
 
-Invariant: base64 is extracted only if `written` can reproduce the same string.
+A file is extracted only if encoding it again gives exactly the string that the client sent.
 """
 
 import re
@@ -31,15 +32,17 @@ from context_windows.messages.file_stubs import (
 from context_windows.messages.media import detect_mime
 
 MEDIA_CHARS_MIN: Final = 16 << 10
-"""The minimum length of a base64 image or other media for it to be taken out of its message and
-stored as a separate file."""
+"""Base64 images and other media with at least this many characters are taken out of their message
+and stored as separate files."""
 
 OTHER_CHARS_MIN: Final = 128 << 10
-"""The minimum length of base64 that is not recognised as media for it to be stored as a separate
-file. It is high so that providers' signatures and encrypted reasoning stay in their messages."""
+"""Base64 data of an unknown type is stored as a separate file if it has at least this many
+characters. The threshold is high so that providers' signatures and encrypted reasoning stay in
+their messages."""
 
 SLICE_CHARS: Final = 64 << 10
-"""Length of the base64 that is decoded in one step, in about 0.3 ms."""
+"""How many characters of a base64 file are decoded at a time, so that a large file does not block
+other work. One slice takes about 0.3 ms."""
 
 # Probing at half the minimum length cannot miss a file, and skips most of the JSON.
 _PROBE_STEP = MEDIA_CHARS_MIN // 2
@@ -53,8 +56,8 @@ _ESCAPES = {
     rb"\n": b"",
     rb"\r": b"",
 }
-"""The JSON escapes that occur inside base64, with their replacements. PHP and Swift escape a slash,
-and .NET a plus sign."""
+"""Maps the JSON escape sequences that can occur in a base64 string to their replacements. For
+example, the JSON encoders of PHP and Swift escape `/`, and that of .NET escapes `+`."""
 _CHAR = rb"(?>[\w+/-]|\\/|\\u002[bBfF])"
 _DENSE = re.compile(rb"[\w+/\\-]{512}")
 _WORDS = re.compile(rb"(?>%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHAR, _CHAR, _CHAR))
@@ -83,8 +86,12 @@ class InlineFile(NamedTuple):
 
 
 def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
-    """Yield the base64 files in a JSON text, and None after each step of work so that the caller
-    can pause. Stop once more than `rest_bytes_max` bytes lie outside files."""
+    """Yield the base64 files in a JSON text. Also yield None at intervals, so that the caller can
+    let other tasks run.
+
+    The scan stops early once it has passed more than `rest_bytes_max` bytes that do not belong to
+    any file.
+    """
     position, file_bytes = 0, 0
     probe = _PROBE_STEP
     while probe < len(json) and position - file_bytes <= rest_bytes_max:
@@ -104,7 +111,9 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
 
 
 def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
-    """Split JSON into its file placeholders and the bytes between them."""
+    """Split the JSON of stored messages at the placeholders (stubs) that stand for attached files.
+    The result alternates between plain bytes and stubs. If `keys` is given, only stubs that contain
+    one of these keys count."""
     pieces: list[bytes | Stub] = []
     end = 0
     for start, stub in find_stubs(json, keys):
@@ -114,8 +123,8 @@ def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[byte
 
 
 class Speller:
-    """Incrementally encodes a file for a JSON string, as text or in the base64 variant that it
-    arrived in."""
+    """Encodes a stored file, chunk by chunk, for use inside a JSON string. `spelling` selects the
+    encoding: plain text, or the variant of base64 in which the client sent the file."""
 
     def __init__(self, spelling: Spelling) -> None:
         self._spelling = spelling
@@ -127,7 +136,8 @@ class Speller:
         self._decoder = getincrementaldecoder("utf-8")("replace")
 
     def add(self, piece: bytes) -> Iterator[bytes]:
-        """Add bytes of the file, and yield the encoded slices that are now complete."""
+        """Take the next chunk of the file, and yield any encoded output that is ready. Leftover
+        bytes are buffered for the next call."""
         start = self._size - len(self._rest)
         self._rest += piece[:start]
         while len(self._rest) == self._size:
@@ -135,7 +145,7 @@ class Speller:
             self._rest, start = piece[start : start + self._size], start + self._size
 
     def end(self) -> bytes:
-        """Encode and return the remaining bytes, if any."""
+        """Finish encoding the file, and return the output for any bytes that are still buffered."""
         return self._written(self._rest) if self._rest else b""
 
     def _written(self, content: bytes) -> bytes:
@@ -155,7 +165,8 @@ class Speller:
 
 
 def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
-    """Encode a whole file for a JSON string, and yield it in slices."""
+    """Encode a stored file for use inside a JSON string, and yield the result in chunks. `spelling`
+    selects plain text or a variant of base64."""
     speller = Speller(spelling)
     for piece in content:
         yield from speller.add(piece)
@@ -163,8 +174,11 @@ def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
 
 
 def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:
-    """Decode the base64 at `start`, yielding between slices. Return its end position and the file,
-    or None instead of the file if it is too short or invalid."""
+    """Decode the base64 that begins at offset `start`, and return (end offset, file). The file is
+    None if the base64 is invalid, or too short to be stored separately.
+
+    The generator yields at intervals only so that the caller can let other tasks run.
+    """
     first_line = _FIRST_LINE.match(json, start)
     line_chars = len(_unescaped(first_line[1])) if first_line else 0
     spelling = Spelling()
@@ -202,7 +216,8 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
 
 
 def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
-    """Yield (end position, text) for each slice of unbroken base64, up to its padding."""
+    """Read base64 without line breaks from `json`, starting at `position`. Yield it in chunks, as
+    (end offset, base64 characters). The `=` padding is not included."""
     start = position
     while True:
         # The slices grow, because a run may be only a word.
@@ -216,8 +231,8 @@ def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
 
 
 def _lines(json: bytes, position: int, spelling: Spelling) -> Iterator[tuple[int, bytes]]:
-    """Yield (end position, text) for each slice of base64 that is wrapped into lines of equal
-    length."""
+    """Read line-wrapped base64 from `json`, starting at `position`. Yield it in chunks without the
+    line breaks, as (end offset, base64 characters)."""
     full_lines, last_line = _line_patterns(spelling.line_chars, spelling.has_returns)
     while (end := _end(full_lines, json, position)) > position:
         yield end, _unescaped(json[position:end])
@@ -246,6 +261,7 @@ def _unescaped(text: bytes) -> bytes:
 
 
 def _is_media(beginning: bytes) -> bool:
-    """Return whether base64 begins like a known media type. Only the content is checked, so the
-    result is the same in every message format."""
+    """Return whether the first characters of a base64 string are the signature of a known media
+    type, such as PNG."""
+    # Any declared type is ignored, so that the result is the same in every message format.
     return bool(detect_mime(beginning.translate(TO_STANDARD).decode(), ""))

@@ -4,9 +4,9 @@
     message_text(body)                               # for search and embeddings
     plain_text(message)                              # for a model to read
 
-By default this includes text parts, tool calls with their arguments, and tool results. It excludes
-reasoning, ids, signatures, files and providers' summaries, so the text contains nothing that
-erasing another message would have to remove (H8).
+By default the result has the message's text, tool calls and tool results, but no ids, signatures or
+files. Reasoning and summaries written by a provider are left out too. They may repeat other
+messages, whose content would then survive being erased (promise H8 in docs/promises.md).
 """
 
 import re
@@ -42,12 +42,14 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import Message, Part, as_text, compact
 
 OWN_KINDS: Final = frozenset({TEXT, CALL, RESULT, CALL_AND_RESULT, MEDIA, HOSTED, UNSEEN, OTHER})
-"""The kinds of message part whose text is extracted by default: all but reasoning and providers'
-summaries, which may repeat other messages."""
+"""The kinds of message content whose text is extracted by default, for example for search.
+Reasoning and summaries written by a provider are excluded, because they may repeat other
+messages."""
 ALL_KINDS: Final = OWN_KINDS | {REASONING, PROVIDER_SUMMARY}
 
 ENCODED_CHARS_MIN: Final = 200
-"""The length from which a run of base64 characters is treated as data and is not indexed."""
+"""A run of at least this many base64 characters is taken for binary data, and is left out of the
+search index."""
 
 _DEPTH_MAX: Final = 64
 
@@ -57,7 +59,8 @@ _LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result|content)":
 model looks up old messages. Such output only copies other messages, so it is not indexed."""
 
 _PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
-"""The fields of a part that hold application data, in which all keys and values are searchable."""
+"""The names of the message fields that hold an app's own data, such as a tool's input or output.
+Everything in them is indexed for search, including JSON keys."""
 
 _TECHNICAL: Final = re.compile(
     r"(?i)type|state|status|role|format|detail|kind|provider.*|cache_?(control|point)|citations"
@@ -72,15 +75,16 @@ _ENCODED: Final = re.compile(rf"(?<![\w+/-])[\w+/-]{{{ENCODED_CHARS_MIN},}}=*", 
 
 
 class Passage(NamedTuple):
-    """The text extracted from one piece of a message, such as a text part or a tool call."""
+    """The text extracted from one content block of a message, such as a text block or a tool
+    call."""
 
     kind: int
     """The kind of content, such as `TEXT`, `CALL` or `RESULT`."""
     text: str
-    """The extracted text: a tool call's arguments, a result's output without files, or the readable
-    strings of any other part."""
+    """The readable text of one content block. For a tool call this is its arguments, and for a tool
+    result its output without any files."""
     tool: str
-    """The name of the tool, if the part of a call or a result has it."""
+    """The name of the tool, if this text comes from a tool call or result that names one."""
     piece: Piece
 
 
@@ -93,7 +97,8 @@ _decode_json = msgspec.json.Decoder(float_hook=str).decode
 
 
 def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterator[Passage]:
-    """Yield the text of each part of a message whose kind is in `kinds`, in order."""
+    """Yield the text of each of a message's content blocks (`parts`), in order. `kinds` selects the
+    types of content to include, such as plain text or tool calls."""
     for position, part in enumerate(parts):
         if part_kind(part) in kinds:
             # A tool's preliminary output is read like a final result.
@@ -104,7 +109,8 @@ def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterato
 
 
 def said_text(parts: Sequence[Any]) -> str:
-    """Join a message's text parts with newlines, ignoring all other parts."""
+    """Join the plain text blocks of a message with newlines, ignoring tool calls, files and all
+    other content."""
     return "\n".join([passage.text for passage in passages(parts, (TEXT,))])
 
 
@@ -114,7 +120,8 @@ def message_text(body: bytes) -> str:
     try:
         parts = _decode_message(body).parts
         if len(parts) == 1 and len(parts[0]) == 2 and parts[0]["type"] == "text":
-            lines.append(_unescaped(parts[0]["text"], 0))  # Most are such, and each flush asks.
+            # A fast path for the most common message, because this runs whenever one is indexed.
+            lines.append(_unescaped(parts[0]["text"], 0))
         else:
             for passage in passages(parts):
                 lines += _searched(passage)
@@ -127,8 +134,12 @@ def message_text(body: bytes) -> str:
 
 
 def plain_text(message: Message, *, is_detailed: bool = False) -> str:
-    """Render a message as plain text for a model, with labels for tool calls, results and files.
-    `is_detailed` adds call ids, part types, and any summary made by a provider."""
+    """Render a message as plain text for a model to read, with labels such as `[called get_order]`
+    and `[file]`.
+
+    `is_detailed` also includes the ids of tool calls, the types of attachments, and any summary
+    that a provider put in the message.
+    """
     lines, kinds = [], OWN_KINDS | {PROVIDER_SUMMARY} if is_detailed else OWN_KINDS
     for kind, text, tool, piece in passages(message["parts"], kinds):
         call_id = f", id {piece.call_id}" if is_detailed else ""
@@ -144,14 +155,18 @@ def plain_text(message: Message, *, is_detailed: bool = False) -> str:
 
 
 def waits_for_approval(part: Mapping[str, Any]) -> bool:
-    """Return whether an AI SDK tool part is waiting for a person's approval."""
+    """Return whether a tool call in the Vercel AI SDK's format is waiting for a person's
+    approval."""
     return part.get("state") == "approval-requested"
 
 
 def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
-    """Return the digests of a message's separately stored files that a model reads as text, not as
-    media. The first set has long base64 strings that were part of a text, and the second has
-    attached text files."""
+    """Find which of a message's files the model will read as text rather than as media, and return
+    two sets of SHA-256 digests.
+
+    The first set is for long base64 strings inside the message's text, which are stored as files
+    too. The second is for attached text files.
+    """
     texts: list[Any] = []
     files: list[str] = []
     for piece in to_pieces(message):
@@ -197,7 +212,8 @@ def _is_record(item: Any) -> bool:
 
 
 def _searched(passage: Passage) -> list[str]:
-    """Return the strings of a passage to index for search."""
+    """Return the strings to put in the search index for one content block of a message, such as a
+    tool call's name and arguments."""
     kind, text, tool, piece = passage
     output = text if kind == RESULT else piece.part.get("output", "") if tool == _READ else ""
     # A call of `search_history` would be its own best match, and the results of the history tools
@@ -210,8 +226,8 @@ def _searched(passage: Passage) -> list[str]:
 
 
 def _strings(value: Any, depth: int) -> Iterator[str]:
-    """Yield the human-readable strings in a message part, skipping technical fields and data
-    URLs."""
+    """Recursively yield the human-readable strings in a message's JSON, skipping data URLs and
+    technical fields such as ids."""
     if type(value) is str and value and not value.startswith("data:"):
         yield _unescaped(value, depth)
     elif type(value) is list and depth <= _DEPTH_MAX:
@@ -226,8 +242,8 @@ def _strings(value: Any, depth: int) -> Iterator[str]:
 
 
 def _unescaped(text: str, depth: int) -> str:
-    """Decode text that is JSON with escapes, so that `\\nOslo` and `M\\u00fcnchen` are indexed as
-    the right words."""
+    """Decode the escape sequences in a text that is itself JSON, so that a search for "München"
+    finds `M\\u00fcnchen`. Other text is returned unchanged."""
     if "\\" not in text or depth > _DEPTH_MAX or not text.lstrip().startswith(("{", "[", '"')):
         return text
     try:

@@ -1,10 +1,11 @@
-"""Scores messages for a query. The same input gives the same scores on every replica.
+"""Ranks messages by their relevance to a search query, using BM25 and optionally embeddings.
 
     weight = word_weight(messages=600, matching=3)
     own = bm25({seq: sum of the weights of its words}, sizes)
     scores = for_window(own, neighbour_scores(own, branch), sizes)
 
-A size is a number of words. A word counts once in a message, however often it is there.
+`sizes` gives the length of each message in words. Repeating a word in a message does not make it
+count more. The same input gives the same scores on every replica.
 """
 
 from bisect import bisect_right
@@ -20,8 +21,9 @@ K1, B = 0.9, 0.4
 toolkit."""
 
 RARITY_POWER: Final = 1.5
-"""The exponent of the inverse document frequency, between BM25's 1 and tf-idf cosine's 2. It
-discounts the common words of a question, since no stop word list fits all languages."""
+"""How strongly search favours rare words: a word's inverse document frequency is raised to this
+power. Plain BM25 uses 1, and tf-idf cosine uses 2. Discounting common words takes the place of a
+stop word list, which could not cover all languages."""
 
 NEIGHBOUR_SHARE: Final = 0.8
 NEIGHBOUR_REACH: Final = 4
@@ -29,8 +31,8 @@ NEIGHBOUR_REACH: Final = 4
 finds answers, which rarely repeat the words of their question."""
 
 SHORT_WORDS: Final = 75
-"""The number of words (about 100 tokens) above which a message's search score is reduced when
-choosing messages to quote in a window, because long quotes take more room."""
+"""When older messages are ranked for quoting in a window, those longer than this many words (about
+100 tokens) get a lower score, because they use more of the token budget."""
 
 MEANING_WORDS: Final = 3
 """How much embedding similarity counts in a search score: a perfect match is worth about this many
@@ -41,10 +43,12 @@ CHANCE_CLOSENESS: Final = 0.1
 `embeddings.model.closeness`."""
 
 LISTED_CLOSENESS: Final = 0.2
-"""The embedding similarity from which a message is a search result even without a matching word."""
+"""The minimum embedding similarity for a message to appear in search results without containing any
+word of the query."""
 
 REAL_CLOSENESS: Final = 0.4
-"""The embedding similarity from which a message of another context counts as relevant."""
+"""A message from one of the user's other chats counts as relevant to a question, even without
+matching words, if its embedding similarity is at least this high."""
 
 Key = TypeVar("Key")
 
@@ -64,9 +68,11 @@ def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
 
 
 def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, float]:
-    """Return each message's BM25 score (Robertson and Zaragoza, 2009, section 3.4). `weights` has
-    the summed weight of its matching words, and `sizes` its length in words. Messages missing from
-    `sizes` are left out."""
+    """Return the BM25 search score of each message (Robertson and Zaragoza, 2009, section 3.4).
+
+    For each message, `weights` gives the total weight of the query words that it contains, and
+    `sizes` gives its length in words. Messages missing from `sizes` are left out.
+    """
     known = [(key, size) for key in weights if (size := sizes.get(key))]
     if not known:
         return {}
@@ -81,8 +87,12 @@ def with_meanings(
     messages: int,
     closeness_min: float = 0,
 ) -> dict[Key, float]:
-    """Add embedding similarity to the keyword scores. `messages` is the number of messages
-    searched. A message without a keyword match needs a similarity of at least `closeness_min`."""
+    """Combine each message's keyword score with its embedding similarity to the query
+    (`closeness`), and return the new scores.
+
+    A message without a keyword match is included only if its similarity is at least
+    `closeness_min`. `messages` is the number of messages searched.
+    """
     weight, joined = MEANING_WORDS * word_weight(messages, 1), dict(scores)
     for key, close in closeness.items():
         if close > CHANCE_CLOSENESS and (key in scores or close >= closeness_min):
@@ -91,8 +101,12 @@ def with_meanings(
 
 
 def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Return a search bonus, by seq, for the messages near a match: a share of the match's score
-    that falls with distance. `own` has the scores of the matches, which must all be on `branch`."""
+    """Return bonus scores, by seq, for the messages just before and after those that match a
+    search. The bonus falls with distance.
+
+    `own` maps the seq of each matching message to its score. `branch` lists the messages of the
+    conversation, and must include all matches.
+    """
     *starts, count = _starts(branch)
     shares = [
         (side * distance, NEIGHBOUR_SHARE**distance)
@@ -115,9 +129,13 @@ def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, floa
 def for_window(
     own: Mapping[int, float], near: Mapping[int, float], sizes: Mapping[int, int]
 ) -> dict[int, float]:
-    """Return the scores that decide which older messages are quoted in a window. Each is the
-    message's `own` search score plus its bonus for being `near` a match, reduced for a long
-    message."""
+    """Score older messages, by seq, to decide which are worth quoting in the window for a user's
+    question.
+
+    Each score is the sum of the message's search score (`own`) and its bonus for being close to a
+    match (`near`). It is then reduced if the message is long, according to the word counts in
+    `sizes`.
+    """
     return {
         seq: by_length(own.get(seq, 0) + near.get(seq, 0), size)
         for seq in {**own, **near}
@@ -132,9 +150,8 @@ def by_length(score: float, size: int) -> float:
 
 
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Return the final scores for a list of search results: each message's `own` score, plus a
-    bonus if a nearby message matches too. The bonus is at most half of the own score, so weak
-    matches stay low."""
+    """Return the final score of each search result, by seq: its `own` score, plus a bonus if a
+    nearby message in the conversation matches too."""
     seqs = sorted(own)
     positions = _positions(seqs, branch)
     near = dict.fromkeys(seqs, 0.0)
@@ -143,16 +160,18 @@ def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
             share, other = NEIGHBOUR_SHARE ** (positions[later] - positions[at]), seqs[later]
             near[seq] = max(near[seq], own[other] * share)
             near[other] = max(near[other], own[seq] * share)
+    # The bonus is capped, so that a weak match next to a strong one still ranks low.
     return {seq: score + min(score / 2, near[seq]) for seq, score in own.items()}
 
 
 def _starts(branch: Branch) -> list[int]:
-    """Return how many messages come before each seq range of a branch, and then the total. The
-    ranges [(1, 2), (5, 7)] give [0, 2, 5]."""
+    """Return the running total of messages over the seq ranges that make up one branch of a chat.
+    For example, [(1, 2), (5, 7)] gives [0, 2, 5]."""
     return [*accumulate([last - first + 1 for first, last in branch.ranges], initial=0)]
 
 
 def _positions(seqs: Iterable[int], branch: Branch) -> list[int]:
-    """Return the zero-based position of each message on the branch."""
+    """Convert seqs to zero-based positions within one branch of a chat. If the branch consists of
+    the seqs 1, 2 and 5, then seq 5 has position 2."""
     firsts, starts = [first for first, _ in branch.ranges], _starts(branch)
     return [starts[run := bisect_right(firsts, seq) - 1] + seq - firsts[run] for seq in seqs]

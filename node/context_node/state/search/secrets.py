@@ -1,9 +1,10 @@
-"""Finds the keys, tokens and passwords in a text, so that they stay out of other conversations.
+"""Masks passwords and API keys in a text, so that they are not copied into a user's other chats.
 
     masked("My password is hunter2.")    # "My password is [secret]."
 
-It finds what has the shape of a key, and what stands near a word for "password". Scanners of source
-code do not fit: detect-secrets 1.5.0 needs an assignment with quotes, and knows no sentence.
+It looks for strings shaped like keys, and for unusual words near "password" in several languages.
+Secret scanners for source code do not work on prose: detect-secrets 1.5.0, for example, needs a
+quoted assignment.
 """
 
 import re
@@ -14,18 +15,20 @@ from typing import Final
 MASK: Final = "[secret]"
 
 _PLACEHOLDER: Final = "\ud800"
-"""A character that temporarily replaces each secret in a text, and that no stored text contains.
-Inserting "[secret]" at once would let a later secret such as "ret" match inside it."""
+"""Stands in for each password or key while a text is being masked, and finally becomes "[secret]".
+It is a lone surrogate, which no stored text can contain."""
 
 SECRETS_MAX: Final = 64
-"""The number of secrets above which a whole text is masked."""
+"""If a text contains more than this many passwords or keys, the whole text is replaced by
+"[secret]"."""
 
 LABELS_MAX: Final = 1000
-"""The number of words like "password" above which a whole text is masked, because examining each
-takes time."""
+"""If a text mentions words like "password" more than this many times, the whole text is treated as
+secret. Looking for a password near each mention would take too long."""
 
 NEAR_CHARS: Final = 80
-"""The maximum distance between a password and a word like "password"."""
+"""How many characters before and after a word like "password" are searched for the password
+itself."""
 
 _PASSWORD: Final = re.compile(
     r"pass ?(?:word(?!less)s?|phrase|code)|passwd|(?<![a-z])pwd?(?![a-z])|(?:pass|kenn)wort"
@@ -59,8 +62,8 @@ _TOPIC: Final = re.compile(
 """Matches what follows "password" when no particular one is meant, as in "passwords" or "password
 manager"."""
 _NAME: Final = re.compile(r"\d?[A-Za-z]+[.!?]?")
-"""Matches words spelled like product names, such as "KeePassXC" or "iCloud". Some passwords match
-too."""
+"""Matches words spelled like product names, such as "KeePassXC" or "iCloud". A match is one hint
+that an odd-looking word is not a password."""
 _BEFORE_PLACE: Final = re.compile(
     r"\b(?:in|into|inside|on|at|of|for|via)(?: (?:an?|the|my|our|his|her|their))? $", re.IGNORECASE
 )
@@ -77,7 +80,7 @@ _RUN: Final = re.compile(r"(?<![\w+-])[\w+-]{16,}+", re.ASCII)
 _ISSUED: Final = re.compile(
     r"sk[-_]|A[KS]IA|gh[pousr]_|github_pat_|xox[a-z]-|AIza|glpat-|hf_|cs_|eyJ"
 )
-"""The beginnings of the keys of some well-known issuers."""
+"""Matches the prefixes of well-known API keys and tokens, such as `sk-` and `ghp_`."""
 _RANDOM_CHARS_MIN, _CHANGES_MIN = 20, 5
 
 
@@ -100,13 +103,17 @@ def masked(text: str, known: Collection[str] = ()) -> str:
         return MASK
     # Longest first, so that a secret that contains another is masked completely.
     for secret in sorted({*own, *known}, key=lambda each: (-len(each), each)):
+        # With MASK inserted at once, a later secret such as "ret" would match inside it.
         text = text.replace(secret, _PLACEHOLDER)
     return text.replace(_PLACEHOLDER, MASK)
 
 
 def all_masked(texts: Sequence[str]) -> list[str]:
-    """Mask consecutive messages, hiding a secret found in any of them in all. One message may ask
-    for a password, the next give it, and a third repeat it."""
+    """Replace the passwords and keys in consecutive messages by "[secret]".
+
+    The messages are examined together, because one may ask for a password, the next give it, and a
+    third repeat it.
+    """
     seams = [f"{one[-NEAR_CHARS:]} {other[:NEAR_CHARS]}" for one, other in pairwise(texts)]
     asked = [seam for seam, one in zip(seams, texts, strict=False) if one.endswith(("?", ":"))]
     secrets = sorted({each for text in (*texts, *asked) for each in secrets_in(text)})
@@ -125,7 +132,8 @@ def _candidates(text: str) -> Iterator[str]:
 
 
 def _near_label(text: str, start: int, end: int) -> Iterator[str]:
-    """The possible passwords around the word for "password" at [start, end)."""
+    """Yield the strings that may be passwords near `text[start:end]`, which is a word such as
+    "password"."""
     is_product = bool(_IN_NAME.match(text, start))
     is_topic = is_product or bool(_TOPIC.match(text, end))
     before = text[max(0, start - NEAR_CHARS) : start]

@@ -25,19 +25,23 @@ SNIPPET_CHARS: Final = 200
 """The maximum length of a search snippet, not counting the `…` at its ends."""
 
 CHUNK_CHARS: Final = 8_000
-"""The number of characters of a long text that are searched for a snippet in one step, so that
-other threads can run in between."""
+"""To find the snippet for a search result, a long message is scanned in chunks of this many
+characters. Other threads can run between chunks."""
 
 CHUNKS_MAX: Final = 4
-"""The number of a long text's best-matching chunks that are searched for a snippet."""
+"""A long message is split into chunks to find the snippet to show in a search result. Only this
+many of the best-matching chunks are examined closely."""
 
 _LEAD_SHARE: Final = 5
-"""A fifth of a snippet is before the first match."""
+"""Sets how much text a search snippet shows before its first matching word: 5 means one fifth of
+the snippet."""
 _MATCHES_PER_WORD_MAX: Final = 50
-"""The maximum number of matches of one word that are considered in a chunk of text."""
+"""Limits the work of choosing a search snippet: only this many occurrences of each query word are
+considered per chunk of text."""
 
 _SEGMENT = re.compile(r".{1,60}(?:\s|$)|.{1,60}", re.DOTALL)
-"""Splits a text into short segments for matching, at word boundaries where possible."""
+"""Splits a text into segments of about 60 characters, at word boundaries where possible. The
+segments are compared with a question to locate the most relevant passage."""
 _SEGMENT_CHARS = 60
 _JOINED = re.compile("[_./]")
 """Matches the separators in a compound search term, such as `get_user`."""
@@ -111,7 +115,7 @@ def excerpt(text: str, question: str, chars: int) -> str:
 
 
 def has_term(text: str, weights: Mapping[str, float]) -> bool:
-    """Whether a word of the text matches one of these terms."""
+    """Return whether `text` contains any of the search terms that are the keys of `weights`."""
     return any(_weight(chunk, weights) for _, chunk in _chunks(text, SNIPPET_CHARS))
 
 
@@ -120,8 +124,8 @@ def _terms(found: Iterable[str]) -> set[str]:
 
 
 def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
-    """Split a text into (offset, chunk) pairs. The chunks overlap, so that every passage is whole
-    in one of them."""
+    """Split a long text into (offset, chunk) pairs. Neighbouring chunks share `overlap` characters,
+    so that a match across a boundary is not missed."""
     for start in range(0, len(text), CHUNK_CHARS):
         yield start, text[start : start + CHUNK_CHARS + overlap]
 
@@ -133,9 +137,12 @@ def _weight(chunk: str, weights: Mapping[str, float]) -> float:
 def _best_passage(
     chunk: str, offset: int, weights: Mapping[str, float], reach: int
 ) -> tuple[float, int]:
-    """Find the passage of `reach` characters in `chunk` whose search terms have the highest total
-    weight. Return that weight and the passage's position in the whole text, in which the chunk
-    starts at `offset`."""
+    """Find the passage of `reach` characters in `chunk` that best matches the weighted search
+    terms. Return (its score, its start position).
+
+    `chunk` begins at `offset` in a longer text, and the returned position refers to that longer
+    text.
+    """
     counts = dict.fromkeys(weights, 0)
     matches = []
     for match in _matches(chunk, weights):
@@ -190,8 +197,8 @@ def _words(text: str) -> Iterator[tuple[int, str]]:
 
 @cache
 def _pieces() -> re.Pattern[str]:
-    """Return a pattern that matches a word. In scripts without spaces, it captures a character and
-    its successor instead."""
+    """Return a regex that finds the words in a text. For scripts without spaces, such as Chinese,
+    it captures each pair of adjacent characters instead."""
     characters = map(chr, range(0x300, 0x2000))
     marks = "".join([each for each in characters if unicodedata.category(each)[0] == "M"])
     return re.compile(

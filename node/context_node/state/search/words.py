@@ -1,14 +1,14 @@
-"""Splits text into the words of the index, in any script.
+"""Splits text in any language into words for the search index.
 
     stems("Cafés in 東京")          # ["cafe", "in", "東京", "東", "京"]
     stems("getUser")               # ["getus", "get", "user", "get_user"]
     query_terms("Häuser")          # ["hauser", "haus*"]
 
-`folded` removes case, accents and punctuation outside ASCII, and splits scripts without spaces into
-pairs. SQLite's tokenizer does the rest, with Porter's stemmer for English. Names in code add some
-words. Stored messages, pending ones and queries pass the same steps.
+Messages and queries go through the same steps. First, `folded` normalizes non-ASCII text, and
+splits scripts without spaces into character pairs. Then SQLite's tokenizer applies the Porter
+stemmer for English. Code identifiers are also indexed by their components.
 
-A *term* of a query is a stem, or a prefix: the first letters of stems, and `*`.
+A search *term* is either a word stem, or a prefix that ends in `*`.
 """
 
 import re
@@ -29,12 +29,12 @@ TOKENIZER: Final = "porter ascii"
 
 QUERY_WORDS_MAX: Final = 64
 QUERY_CHARS_MAX: Final = 4_000
-"""The maximum length of a search query. Of a longer query, only the beginning and the end are
-used."""
+"""The maximum length of a search query, in characters. A longer query is shortened by cutting out
+its middle."""
 
 PREFIX_LETTERS_MIN, PREFIX_LETTERS_MAX, ENDING_LETTERS = 4, 6, 2
-"""A query word also matches by its prefix, which finds inflected forms in any language. The prefix
-drops the last `ENDING_LETTERS` letters, but stays within the minimum and maximum length (McNamee et
+"""A query word is also searched as a prefix, to find its inflected forms in any language: "hauser"
+becomes "haus*". The prefix drops the last 2 letters, but is always 4 to 6 letters long (McNamee et
 al.: Addressing morphological variation, 2009)."""
 
 _HAN: Final = "\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U000323af"
@@ -48,8 +48,9 @@ Lao, Myanmar, Khmer and kana."""
 SINGLE: Final = re.compile(
     f"[{_HAN}]|(?<![{UNSPACED}])(?:[{_HANGUL}]|[{UNSPACED}](?![{UNSPACED}]))"
 )
-"""Matches a character that is indexed as a word by itself: a Han character, the first syllable of a
-Korean word, or a lone character of a script without spaces."""
+"""Chinese, Korean and similar scripts are indexed for search as pairs of characters. This matches
+the characters that are also indexed singly: any Han character, the first syllable of a Korean word,
+and a character that stands alone."""
 
 _OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
 _PIECE_CHARS: Final = 256
@@ -57,7 +58,8 @@ _PIECE: Final = re.compile(rf".{{1,{_PIECE_CHARS}}}(?: |$)|.{{1,{_PIECE_CHARS}}}
 """Splits text into short pieces, at spaces where possible, because Unicode normalization takes
 quadratic time on a run of combining marks."""
 _SIGN: Final = re.compile("[™℠№]")
-"""Matches symbols that Unicode normalization would turn into letters of the adjacent word."""
+"""Matches symbols such as ™, which are removed before indexing. Unicode normalization would
+otherwise turn "Acme™" into the single word "AcmeTM"."""
 _UNSPACED_RUN: Final = re.compile(f"[{UNSPACED}]+")
 _ACCENT: Final = re.compile(
     "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"
@@ -68,8 +70,8 @@ Arabic vowel points, and invisible characters such as the soft hyphen."""
 _PLAIN: Final = str.maketrans(
     "\u0131łøđħ\u06cc\u06a9\u0649\u0629", "ilodh\u064a\u0643\u064a\u0647"
 ) | {ord("æ"): "ae", ord("œ"): "oe"}
-"""Maps letters to their plain form where Unicode has no decomposition, and unifies Arabic spelling
-variants."""
+"""A translation table for letters that search treats as equal although Unicode normalization does
+not, such as "ø" and "o", or Arabic spelling variants."""
 _ARABIC_WORD: Final = re.compile("[\u0621-\u064a]{3,}")
 _ARABIC_STEM: Final = re.compile(
     "(?:\u0648(?=...))?(?:(?:[\u0628\u0643\u0641]?\u0627\u0644|\u0644\u0644)(?=..))?"
@@ -95,8 +97,8 @@ def folded(text: str) -> str:
 
 
 def stems(text: str) -> list[str]:
-    """Return the word stems under which a text is indexed, in order, followed by extra words from
-    code identifiers."""
+    """Return the word stems under which a text is indexed for search, in order. The components of
+    code identifiers, such as "get" and "user" for `getUser`, come last."""
     return list(iter_stems(text))
 
 
@@ -115,7 +117,8 @@ def stems_with_offsets(data: bytes) -> list[tuple[int, int, str]]:
 
 
 def query_words(text: str) -> list[str]:
-    """The different stems of a query, in their order."""
+    """Return the distinct word stems of a search query, in order. The middle of a very long query
+    is ignored."""
     if len(text) > QUERY_CHARS_MAX:
         text = f"{text[: QUERY_CHARS_MAX // 2]} {text[-QUERY_CHARS_MAX // 2 :]}"
     plain = _stems(folded(text).encode())
@@ -126,8 +129,11 @@ def query_words(text: str) -> list[str]:
 
 
 def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
-    """Return a query's distinct search terms: each word's stem and prefix. With `is_typed` (search
-    as you type), the last word may be incomplete."""
+    """Return the distinct terms to look up for a search query. Words give a stem and a prefix:
+    "Häuser" gives ["hauser", "haus*"].
+
+    Set `is_typed` for search as you type, where the last word may be incomplete.
+    """
     terms = [term for stem in query_words(text) for term in (stem, _prefix(stem)) if term]
     last = _LAST_WORD.search(folded(text[-_TYPED_CHARS_MAX:]).lower()) if is_typed else None
     if last and _LETTERS.fullmatch(word := last[0]):
@@ -141,8 +147,9 @@ def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
 
 
 def term_share(term: str) -> float:
-    """Return the factor by which a search term's weight is multiplied. It is 0.5 if the word is
-    searched twice, by stem ("hauser") and by prefix ("haus*"), and otherwise 1."""
+    """Return the multiplier for a search term's weight, which keeps a word from counting twice. It
+    is 0.5 for a word that is searched both by stem ("hauser") and by prefix ("haus*"), and
+    otherwise 1."""
     return 0.5 if term.endswith("*") or _prefix(term) else 1.0
 
 

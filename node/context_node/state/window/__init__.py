@@ -1,8 +1,10 @@
-"""Operations on windows that only a store needs. The library has the windows themselves.
+"""Operations on windows that the server needs beyond those in the `context_windows` library.
 
-- `stored_items` edits the extents of a stored window, and `tombstones` removes erased messages.
-- `spans` checks the range of a rewrite, and `selection` chooses the range for a summary.
-- `fitting` fits a stored window to another plan, `limits` tells whether the plan has changed, and
-  `trials` tries a policy on a whole conversation.
-- `recalled_blocks` writes the quotes that recall adds to a window.
+- `stored_items` edits the compact form in which a window is stored.
+- `tombstones` removes erased messages from a window.
+- `selection` chooses the messages to summarize, and `spans` checks such a choice.
+- `fitting` adapts a window to another budget or policy for a read.
+- `limits` detects that the settings have changed since a window was built.
+- `trials` simulates a policy on a whole conversation.
+- `recalled_blocks` formats older messages that are quoted to help answer a question.
 """

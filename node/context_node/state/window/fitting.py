@@ -1,7 +1,8 @@
-"""Fits a stored window to another budget or policy for a read, without changing the context.
+"""Serves reads that ask for a window with a different budget or policy than the context's own.
 
-The messages are replayed one by one under the other settings. That keeps the start of the result
-the same from read to read, so the provider's prompt cache stays valid (W4).
+The stored window is not changed. Its messages are replayed one by one under the requested settings.
+That keeps the start of the result the same from read to read, so the provider's prompt cache stays
+valid (promise W4 in docs/promises.md).
 """
 
 from collections.abc import Container, Sequence
@@ -24,25 +25,28 @@ from context_windows.window.window import Window
 
 # Each attempt scans the whole window: thousands of items with a tiny budget took 18 s.
 STUCK_MAX = 8
-"""When a window's messages are replayed under another budget, how often compaction may fail to free
-enough room. After that, the replay saves time by compacting only once more, at the end."""
+"""Limits the work of fitting a window to a budget that is too small for it. Messages are added one
+by one, with an attempt to shrink the window after each. After this many failed attempts, the
+remaining messages are all added before one last attempt."""
 
 
 class Fitting:
-    """Fits a stored window to another budget or policy, by replaying its messages into `window`.
-    Call `follow` to add messages that are appended later.
+    """A copy of a context's window, fitted to another budget or policy. The result is in `window`,
+    and `follow` updates it when new messages are appended.
 
-    Messages that were appended together are compacted together: `batched` has the seqs of all but
-    the last message of each such append.
+    `batched` holds the seqs of messages that were followed by others in the same append request.
+    The copy is never shortened in the middle of such a batch.
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
         self.window = Window(rewritten_version=stored.rewritten_version, rewrites=stored.rewrites)
         self.items: list[Item] = []
-        """The items of the stored window that have been processed so far."""
+        """The entries (messages, summaries and so on) of the original window that have so far been
+        replayed under the other budget or policy."""
         self.epoch = object()
-        """A marker object that is replaced whenever earlier items of `window` change. While it
-        stays the same, callers know that the window has only grown at its end."""
+        """Lets callers tell whether what they have cached about `window` is still valid. This
+        object stays the same while messages are only appended, and is replaced when earlier content
+        changes."""
         self._plan = plan
         self._batched = batched
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
@@ -56,9 +60,12 @@ class Fitting:
         self._join(stored.items)
 
     def follow(self, stored: Window, plan: Plan) -> bool:
-        """Add the items that were appended to `stored` since the last call. Return False, changing
-        nothing, if the window must be refitted from scratch, as after a compaction or a change of
-        plan."""
+        """Update this refitted copy of a window with the messages that have since been appended to
+        the original, `stored`.
+
+        Return False, and change nothing, if the copy has to be rebuilt from scratch. That happens,
+        for example, if the original has dropped messages or the settings in `plan` have changed.
+        """
         count = len(self.items)
         new = stored.items[count:]
         if (
@@ -96,7 +103,7 @@ class Fitting:
     def _join(self, items: Sequence[Item]) -> None:
         window, plan = self.window, self._plan
         for item in items:
-            # After a gap, the time between two items is no pause.
+            # If messages are missing between two items, the time between them was not a real pause.
             earlier_ms = self._newest_ms if item.seq == self._newest_seq + 1 else 0
             self._newest_seq = max(self._newest_seq, item.to_seq)
             self._newest_ms = max(self._newest_ms, at_ms := written_ms(item))
@@ -119,7 +126,7 @@ class Fitting:
         self.items += items
 
     def _mark_rewritten(self) -> None:
-        # The version of this rewrite is unknown. Any will do for "there was one".
+        # The real version is unknown. Any nonzero value records that a rewrite has happened.
         self.window.rewritten_version = self._rewritten_version or 1
         self.window.mark_stable(self._newest_seq)
         self.window.rewrites = *self._rewrites, Rewrite(0, self._newest_seq)

@@ -1,8 +1,9 @@
-"""Chooses the range of a window that a summarizer or webhook replaces.
+"""Chooses which messages to summarize when a window grows too large.
 
-Invariants: the range is valid (`spans`), contains no message that must stay, and consists of whole
-turns, oldest first. Only the current turn may be split. An earlier summary is part of the range, so
-that it is folded into the next one.
+The oldest turns are chosen first. A *turn* is a user message with everything that answers it, and
+only the current turn may be split. Messages that must stay in the window are never chosen, and the
+range always passes the checks in `spans`. Any earlier summary is included, so that the new summary
+absorbs it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,14 +19,18 @@ from context_windows.window.units import Analysis, Unit, link
 from context_windows.window.window import Window
 
 GAIN_MIN = 0.1
-"""The minimum share of a window's room that a summary must free to be worth a model call."""
+"""A summary is worth a model call only if it frees at least this fraction of the tokens that are
+available for messages."""
 
 STARTS_MAX = 4
-"""When choosing messages to summarize, how many of the oldest turns are tried as the starting
-point, in each stretch of turns that may be summarized."""
+"""The oldest messages in a window cannot always be summarized, for example if a tool call among
+them still awaits its result. This is how many starting points are tried in each run of candidate
+messages."""
 
 TRIES_MAX = 8
-"""When choosing messages to summarize, how many end points are tried for each starting point."""
+"""Limits the search for a range of messages to summarize. If the ideal range would separate
+messages that belong together, slightly longer and shorter ranges are tried, up to this many in
+all."""
 
 
 class Choice(NamedTuple):
@@ -39,8 +44,11 @@ class Choice(NamedTuple):
 
 
 def choose_range(window: Window, plan: Plan, max_tokens: int, last_seq: int) -> Choice | None:
-    """Choose the oldest turns to summarize, to bring the window as close to its target size as
-    possible. Return None if that would free too little. `max_tokens` limits the summary."""
+    """Choose which of a window's oldest messages to summarize, so that it shrinks to about the
+    policy's target size. Return None if a summary would free too few tokens.
+
+    `max_tokens` limits the size of the summary, and `last_seq` is the context's newest seq.
+    """
     if has_blocks(window.items):
         window = Window(without_blocks(window.items))
         window.retotal()
@@ -75,23 +83,27 @@ def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
 
 
 def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
-    """Find the oldest stretch of messages that were evicted before they could be summarized. Return
-    the seq at which their summary should begin, and their seq ranges. If an existing summary
-    directly precedes them, the new one begins there and absorbs it."""
+    """Find the oldest run of messages that were dropped from the window before they could be
+    summarized.
+
+    Return (the seq at which their summary should start, their seq ranges), or `(0, [])` if there
+    are none.
+    """
     missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
     if not missing:
         return 0, []
     first = missing[0][0]
     end = min([item.seq for item in items if item.seq > first], default=missing[-1][1] + 1)
     earlier = [item for item in items if 0 < item.seq < first and not item.in_prefix_itself]
+    # If a summary directly precedes the gap, the new summary starts there and absorbs it.
     if earlier and type(before := max(earlier, key=lambda item: item.to_seq)) is SummaryItem:
         first = before.seq
     return first, [each for each in missing if each[0] < end]
 
 
 def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> list[Item]:
-    """Return the window items that a summary of [first, last] replaces. `last_seq` is the context's
-    newest seq."""
+    """Return the messages and earlier summaries in a window that a summary of the seqs `first` to
+    `last` would replace. `last_seq` is the context's newest seq."""
     # Recalled quotes must stay out of a summary, where an erasure would not find them.
     items = without_blocks(items)
     inside = Spans.of(items, link(items), last_seq).positions_inside(first, last)
@@ -99,23 +111,25 @@ def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> lis
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Yield candidate lists of consecutive turns to summarize, oldest first. Some candidates skip
-    the first few turns, which may be tied to an unanswered tool call and so cannot be
-    summarized."""
+    """Yield the runs of messages that are candidates for a summary, oldest first. Each run is a
+    list of turns, where a turn is a user message with everything that answers it."""
     for stretch in _stretches(analysis):
+        # The first turns may be tied to an unanswered tool call, which cannot be summarized, so
+        # later starting points are tried too.
         for start in range(min(len(stretch), STARTS_MAX)):
             yield stretch[start:]
 
 
 def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Split a window into stretches of consecutive turns that may be summarized. A message that
-    must stay, such as the current question, ends a stretch. System and pinned messages are simply
-    skipped."""
+    """Yield each run of consecutive messages in a window that may be summarized. A run is a list of
+    turns, where a turn is a user message with everything that answers it."""
     turns: list[list[Unit]] = []
     turn = -1
     for unit in analysis.units:
+        # System and pinned messages stay, but a summary can reach across them.
         if unit.in_prefix:
             continue
+        # Any other message that must stay, such as the current question, ends the run.
         if unit.floor:
             if turns:
                 yield turns
@@ -132,9 +146,12 @@ def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
 def _prefix(
     turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
 ) -> Choice | None:
-    """Choose how many of the first `turns` to summarize: the fewest that have `wanted` tokens, or
-    else as many as possible. Return None if no valid range is found. `result` is the summary's
-    maximum size in tokens."""
+    """Choose the messages to summarize from the start of `turns`, a list of exchanges between user
+    and assistant.
+
+    Take just enough to reach `wanted` tokens, or else as many as possible. `result` is the
+    summary's maximum size in tokens. Return None if no range that is tried can be summarized.
+    """
     count = tokens = 0
     while count < len(turns) and tokens < wanted:
         tokens += sum(unit.tokens for unit in turns[count])

@@ -1,8 +1,11 @@
-"""Checks which ranges of messages a summary or another replacement may cover.
+"""Checks whether a range of messages may be replaced by a summary.
 
-A unit is a group of messages that must stay together, such as a tool call and its result.
-Invariants: a valid range splits no unit or summary, and contains no call that waits for its result;
-the range that an error suggests is valid. A check takes a bounded number of passes over the window.
+Some messages must stay together, such as a tool call and its result. Such a group is called a
+*unit*. A valid range splits no unit and no earlier summary, and contains no tool call that still
+awaits its result.
+
+The error for an invalid range suggests a nearby valid one. Finding it takes a bounded number of
+passes over the window.
 """
 
 from collections.abc import Sequence
@@ -15,17 +18,17 @@ from context_windows.window.ranges import Range
 from context_windows.window.units import Links, Unit
 
 _ROUNDS_MAX = 64
-"""The maximum number of passes that adjust a range of messages to summarize, so that it separates
-no tool call from its result."""
+"""If a client asks to summarize a range that separates a tool call from its result, the error
+suggests a corrected range. This limits the number of passes spent on correcting it."""
 
 _EDGES_MAX = 12
-"""If a client asks to summarize an invalid range of messages, the error suggests a valid part of
-it. The search for that part considers about this many cut points."""
+"""If a client asks to summarize an invalid range of messages, the error may suggest a smaller,
+valid range. To limit the work, only about this many start and end points are tried."""
 
 
 class _Span(msgspec.Struct, eq=False):
-    """The seqs of messages that must stay together, such as a tool call and its result. All ranges
-    in `members` lie within [`first`, `last`]."""
+    """A group of messages that must stay together, such as a tool call and its result. `members`
+    lists their seq ranges, and `first` and `last` are the lowest and highest seq."""
 
     first: int
     last: int
@@ -36,7 +39,8 @@ class _Span(msgspec.Struct, eq=False):
         return first <= self.first and self.last <= last
 
     def is_split(self, first: int, last: int) -> bool:
-        """Return whether the range contains some of these messages, but not all."""
+        """Return whether the seq range [first, last] would split this group of related messages, by
+        containing some but not all of them."""
         if self.is_inside(first, last) or self.first > last or self.last < first:
             return False
         return any(low <= last and high >= first for low, high in self.members)
@@ -51,7 +55,8 @@ class Spans(msgspec.Struct, eq=False):
 
     @classmethod
     def of(cls, items: Sequence[Item], links: Links, last_seq: int) -> "Spans":
-        """Find the groups of window items that must stay together."""
+        """Find the groups of messages in a window that a summary must not split, such as a tool
+        call and its result."""
         spans = []
         for unit in links.units:
             if not unit.in_prefix:
@@ -63,8 +68,8 @@ class Spans(msgspec.Struct, eq=False):
         return cls(spans, last_seq)
 
     def positions_inside(self, first: int, last: int) -> set[int]:
-        """Return the positions of the window items that a summary of the seqs [first, last] would
-        replace."""
+        """Return the indexes, within the window, of everything that a summary of the seqs [first,
+        last] would replace."""
         return {
             position
             for span in self.spans
@@ -73,8 +78,8 @@ class Spans(msgspec.Struct, eq=False):
         }
 
     def check_bounds(self, first: int, last: int) -> None:
-        """Check that the range lies in the history. Raises `Unprocessable` with the nearest valid
-        range."""
+        """Raise `Unprocessable` unless [first, last] is a range of seqs that exist in the chat. The
+        error suggests the nearest range that can be summarized."""
         if 1 <= first <= last <= self.last_seq:
             return
         low, high = (min(max(1, seq), self.last_seq) for seq in sorted((first, last)))
@@ -87,8 +92,11 @@ class Spans(msgspec.Struct, eq=False):
         )
 
     def check(self, first: int, last: int) -> None:
-        """Raise `Unprocessable`, with the nearest valid range, if this range splits messages that
-        belong together or has a tool call that waits for its result."""
+        """Check that a summary may replace the messages from seq `first` to `last`.
+
+        Raises `Unprocessable` if the range splits messages that belong together, or contains a tool
+        call that still awaits its result. The error suggests the nearest valid range.
+        """
         problem = self._problem(first, last)
         if problem is not None:
             nearest = self._nearest(first, last)
@@ -165,8 +173,11 @@ class Spans(msgspec.Struct, eq=False):
         return [(low, high - 1) for low in edges for high in edges if low < high]
 
     def _adjusted(self, first: int, last: int, *, grow_left: bool, grow_right: bool) -> Range:
-        """Move a range's ends outwards or inwards until it splits no messages that belong together.
-        Tool calls that wait for results are always excluded."""
+        """Adjust a seq range that is to be summarized, so that it neither splits related messages
+        nor contains an unanswered tool call.
+
+        `grow_left` and `grow_right` say whether each end should move outwards rather than inwards.
+        """
         low, high = first, last
         for _ in range(_ROUNDS_MAX):
             before = (low, high)
@@ -200,8 +211,9 @@ class Spans(msgspec.Struct, eq=False):
         return low, high
 
     def _nearest_through(self, through: int) -> int:
-        """Return the nearest seq after which a cut splits no messages that belong together. 0 is
-        always valid."""
+        """Return the seq nearest to `through` at which a summary of the chat's beginning can end
+        without splitting related messages, such as a tool call and its result. The result may be 0,
+        which covers no messages."""
         low = high = through
         for _ in range(_ROUNDS_MAX):
             touched = [span for span in self.spans if span.is_split(1, low)]

@@ -1,5 +1,8 @@
-"""Helpers for the stored form of a window: a list of extents, each a range of unchanged messages or
-one other item."""
+"""Helpers for the compact form in which a window is stored.
+
+That form is a list of *extents*. An extent is either a range of seqs, which stands for those
+messages unchanged, or a single other entry, such as a summary.
+"""
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -16,11 +19,13 @@ info_decoder = msgspec.msgpack.Decoder(Info)
 # A branch switch reads the same messages twice: when the leader prepares it, and when it is
 # applied.
 recent_info = lru_cache(maxsize=512)(info_decoder.decode)
-"""Decodes a stored message's `Info` (its role, parts and token counts), and caches the result."""
+"""A cached decoder for the short description (`Info`) that is stored with each message: its role,
+kinds of content and token counts."""
 
 
 def drop_last(extents: list[Extent], count: int) -> None:
-    """Remove the last `count` items from a stored window, in place."""
+    """Remove the last `count` entries from a stored window, in place. An element of `extents` can
+    stand for a range of messages, each of which counts as one entry."""
     for _ in range(count):
         last = extents[-1]
         if type(last) is Unchanged and last.first < last.last:
@@ -30,7 +35,8 @@ def drop_last(extents: list[Extent], count: int) -> None:
 
 
 def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
-    """Return the slice of a stored window with the items at positions [start, stop)."""
+    """Return the slice `[start:stop]` of a stored window. An element of `extents` can stand for a
+    range of messages, each of which takes one position."""
     found: list[Extent] = []
     position = 0
     for extent in extents:
@@ -49,7 +55,8 @@ def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Ex
 
 
 def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
-    """Return a stored window without anything from messages after `last_seq`."""
+    """Truncate a stored window after message `last_seq`, and return the result. Summaries and notes
+    that draw on later messages are removed too."""
     kept: list[Extent] = []
     for extent in extents:
         if isinstance(extent, Unchanged):
@@ -63,17 +70,21 @@ def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
 
 
 def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
-    """Return a stored window's blocks of quotes from other contexts."""
+    """Return the entries of a stored window that quote messages from the user's other chats."""
     return [each for each in extents if type(each) is Recalled and each.sources]
 
 
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
-    """Return a stored window without its quotes from other contexts, and how many of its first
-    `count` items remain."""
+    """Remove the quotes of the user's other chats from a stored window.
+
+    `count` is the length of some prefix of the window. Return (the new window, the new length of
+    that prefix).
+    """
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))
 
 
 def stored_tokens(info: bytes) -> int:
-    """The cost of a stored message in tokens."""
+    """Return a message's token count, read from the encoded description (`Info`) that is stored
+    with the message."""
     return info_decoder.decode(info).tokens

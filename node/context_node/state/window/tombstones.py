@@ -1,7 +1,10 @@
-"""Keeps a window valid for providers when a message in it is erased, hidden or updated.
+"""Repairs a window after one of its messages is erased, hidden or updated, so that model providers
+still accept it.
 
-Invariants: the resulting window has no erased message, every tool result follows its call, and only
-tool calls at the end may lack a result (W2). Only `mark_erased_results` changes its input.
+In the repaired window, every tool result follows its call, and only the final tool calls may lack a
+result (promise W2 in docs/promises.md). It contains no erased message.
+
+`mark_erased_results` changes a window in place. The other functions leave their input unchanged.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -15,9 +18,12 @@ from context_windows.window.window import Window, joined
 
 
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
-    """Remove messages from a window, with the reasoning that led to them and the results of their
-    tool calls. A call that loses its result gets a placeholder result, so that no app runs it
-    again."""
+    """Return a window's contents without the messages for whose seq `is_gone` is true.
+
+    The reasoning that led to those messages and the results of their tool calls are removed too. If
+    a tool result is removed but its call remains, the call gets a placeholder result, so that the
+    app does not run the tool again.
+    """
     mine = {at for at, item in enumerate(items) if type(item) is MessageItem and is_gone(item.seq)}
     changed: dict[int, list[Item]] = {position: [] for position in mine}
     links = link(items)
@@ -37,8 +43,8 @@ def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> l
 
 
 def without_tombstones(items: list[Item]) -> list[Item]:
-    """Remove from a past window the messages that have been erased since, and the reasoning that
-    led to them."""
+    """Remove erased messages, and the model's reasoning that led to them, from an earlier version
+    of a window."""
     blank = [position for position, item in enumerate(items) if item.is_blank()]
     if not blank:
         return items
@@ -47,9 +53,11 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """Give a window's unanswered tool calls a placeholder result if their real result may have been
-    erased, so that an app does not run them again. `messages` are the messages from which the
-    window was built."""
+    """Add placeholder results to the tool calls in a window whose real results may have been
+    erased. Otherwise the calls would look unanswered, and the app would run them again.
+
+    `messages` are the stored messages from which the window was built.
+    """
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
     # An erased message no longer says which call it answered, so all calls get a result.
@@ -61,8 +69,9 @@ def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
 
 
 def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]:
-    """Insert `returned` items into a window in history order, without separating tool calls from
-    their results."""
+    """Put messages that had left a window (`returned`) back among its contents (`items`), and
+    return the result. They are inserted in chronological order, but never between a tool call and
+    its result."""
     scratch = joined(returned)
     # Waiting calls never leave the window, so these no longer wait.
     scratch.end_waiting()
@@ -76,8 +85,8 @@ def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]
 
 
 def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
-    """Replace a message in a window by its new revision. If it was left out for being empty, insert
-    it in seq order."""
+    """Return a window's contents with one message replaced by its updated version, `new`. If the
+    old version is not in the window because it was empty, `new` is inserted in seq order."""
     mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
     position = mine[-1] if mine else position_after(items, new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
@@ -88,8 +97,9 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """Remove the notes and identifiers, such as order ids, that a window has kept from evicted
-    messages in the seq range `gone`."""
+    """Remove what a window remembers about the messages in the seq range `gone`, and return the
+    result. This concerns the notes and identifiers, such as order ids, that a window keeps after it
+    has dropped a message."""
     new = []
     for item in items:
         entries = item.entries if type(item) is ListItem else ()
@@ -102,14 +112,15 @@ def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
 
 
 def position_after(items: Sequence[Item], seq: int) -> int:
-    """The position of the first item that is later than message `seq`; the end if none is."""
+    """Return the index of the first entry in a window that is newer than message `seq`, or
+    `len(items)` if there is none."""
     later = (at for at, item in enumerate(items) if item.seq > seq and type(item) is not MarkerItem)
     return next(later, len(items))
 
 
 def _is_before(returned: Item, item: Item) -> bool:
-    """Return whether an evicted item that is put back into the window (`returned`) belongs before
-    `item`."""
+    """Return whether a message that is being put back into a window (`returned`) belongs before
+    `item`, which is already there."""
     is_opening = type(item) is ListItem or item.is_profile()
     # A system message wins a tie, because a summary of the whole window starts at the system
     # prompt's seq.
@@ -133,8 +144,8 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
 
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:
-    """Remove an item's results for these tool calls, which would otherwise be paired with earlier
-    calls that have the same ids."""
+    """Return a message without its results for the tool calls in `call_ids`. This is needed when
+    those calls are removed, or the results could be matched to older calls with the same ids."""
     # A placeholder result needs no change, because joining drops it.
     if type(item) is not MessageItem:
         return item
@@ -145,8 +156,9 @@ def _without_results(item: Item, call_ids: set[str]) -> Item:
 
 
 def _reasoning_before(items: Sequence[Item], position: int) -> Iterable[int]:
-    """The positions of the reasoning that led to the item at `position`. It must leave with the
-    item, because OpenAI refuses reasoning without the item that followed it."""
+    """Yield the indexes of the reasoning-only messages directly before `items[position]`. They must
+    be removed together with that message, because OpenAI rejects reasoning without the output that
+    followed it."""
     role = items[position].role
     for earlier in reversed(range(position)):
         item = items[earlier]

@@ -16,7 +16,8 @@ SUMMARY = b""""role":"user","parts":[{"type":"text","text":"[A summary of these 
 
 
 class Stopped(Exception):
-    """The policy preview was stopped, because its request has ended."""
+    """Raised to abort the simulation of a policy, because the HTTP request that asked for it has
+    ended."""
 
 
 class Trial:
@@ -43,7 +44,8 @@ class Trial:
         self._sent: list[Item] = []
         self._is_rewritten = False
         self._tokens_min = 0
-        """The window size below which it is not worth looking for messages to summarize again."""
+        """After failing to find messages worth summarizing, the simulation does not look again
+        until the window has grown to this many tokens."""
         for position, item in enumerate(items, 1):
             if is_stopped():
                 raise Stopped

@@ -1,11 +1,10 @@
-"""Stores and queries audit events, such as purges, in a shard's database.
+"""Stores and queries a shard's audit log, which records events such as purges.
 
-The shard's own events are numbered from 1, in the order of the Raft log. Numbers are never reused,
-and times never decrease from one number to the next.
+New events are numbered from 1, in the order of the Raft log. Numbers are never reused, and
+timestamps never decrease.
 
-Events restored from a backup get numbers up to 0, in the order of their times. So they are the
-first to be deleted, and code that follows the shard's own erasures does not mistake them for new
-ones.
+Events restored from a backup get the numbers 0 and below, also in time order. They are therefore
+deleted first when the audit log is full, and code that watches for new events does not see them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,8 +22,8 @@ NEWEST: Final = "SELECT coalesce(max(number), 0) FROM audit WHERE number>0"
 
 OWN: Final = range(1, 2**63 - 1)
 RESTORED: Final = range(1 - EVENTS_MAX, 1)
-"""The range of numbers for audit events restored from a backup. The shard's own events use
-`OWN`."""
+"""The sequence numbers reserved for audit events that were restored from a backup: 0 and below. New
+events are numbered from 1."""
 
 _encode = record_encoder(AuditEvent)
 _decode = msgspec.msgpack.Decoder(AuditEvent).decode
@@ -59,8 +58,9 @@ def _put(connection: apsw.Connection, events: Sequence[AuditEvent], first: int) 
 
 
 def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
-    """Build the query for the audit events in the range `numbers`, ascending from number
-    `first`."""
+    """Return the SQL and parameters to read up to `limit` audit events in order, starting at the
+    sequence number `first`. `numbers` selects either the shard's own events or those restored from
+    a backup."""
     selected = "SELECT number, event FROM audit WHERE number>=? AND number<?"
     return f"{selected} ORDER BY number LIMIT ?", (max(first, numbers.start), numbers.stop, limit)
 
@@ -68,9 +68,15 @@ def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
 def newest_first(
     wanted: AuditFilter, before: tuple[int, int], limit: int, numbers: range, *, is_in_order: bool
 ) -> Statement:
-    """Build the query for a page of audit events that match `wanted`, newest first. `before` is the
-    (time, event number) at which the previous page ended, and `numbers` limits the event numbers.
-    Pass `is_in_order` if times rise with the numbers, which saves sorting."""
+    """Return the SQL and parameters to read a page of audit events, newest first.
+
+    Args:
+        wanted: The filter that the events must match.
+        before: The (time, sequence number) at which the previous page ended.
+        limit: The page size.
+        numbers: The range of sequence numbers to search.
+        is_in_order: Whether higher numbers never have earlier times, which avoids a sort.
+    """
     where = ["number>=?", "number<?", "(at, number)<(?, ?)", "at>=?", "substr(prefix, 1, ?)=?"]
     values: list[Any] = [numbers.start, numbers.stop, *before, wanted.since_ms]
     values += [len(wanted.prefix), wanted.prefix]
@@ -89,5 +95,5 @@ def newest_first(
 
 
 def read_events(rows: Iterable[Sequence[Any]]) -> list[NumberedEvent]:
-    """Decode the rows of an `oldest_first` or `newest_first` query."""
+    """Decode (sequence number, encoded event) rows of the `audit` table."""
     return [NumberedEvent(number, _decode(data)) for number, data in rows]

@@ -1,4 +1,4 @@
-"""Finds idle contexts and expired idempotency keys in a state database, a slice at a time."""
+"""Batched queries that find expired contexts and idempotency keys in a shard's database."""
 
 from typing import NamedTuple
 
@@ -8,28 +8,34 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.databases.tables import CONTEXTS
 
 UpdatePosition = tuple[int, str]
-"""(time of the last write, id) of a context."""
+"""A cursor for paging through contexts by the time of their last write: (that time in Unix
+milliseconds, context id)."""
 
 
 class KeySlice(NamedTuple):
-    """Describes a batch of idempotency keys: the internal number of its last context, and the time
-    of its oldest key."""
+    """A batch of idempotency keys to check for expiry. It covers the keys of consecutive contexts,
+    up to the context whose primary key is `last`. `oldest_at_ms` is when the batch's oldest key was
+    stored."""
 
     last: int
     oldest_at_ms: int
 
 
 def has_own_retention(store: StateStore) -> bool:
-    """Whether any context has its own retention setting."""
+    """Return whether any context in the shard has a retention period set directly on it, rather
+    than inherited."""
     return bool(store.query("SELECT 1 FROM contexts WHERE expires_at IS NOT NULL LIMIT 1"))
 
 
 def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) -> list[ContextRow]:
-    """Return up to `limit` contexts that have expired under their own retention setting.
+    """Return up to `limit` contexts that have been idle for longer than the retention period set
+    directly on them.
 
-    `held_at_ms` is the time of the last restore, outage or clock jump. After it, each context gets
-    a grace period of `HOLD_MS` or its retention period, whichever is shorter.
+    Expiry is suspended for a while after a restore, an outage or a clock jump. `held_at_ms` is the
+    time of the last such event.
     """
+    # The grace period after `held_at_ms` is HOLD_MS or the context's retention period, whichever is
+    # shorter.
     where = "expires_at<=?1 AND ?2+min(expires_at-updated_at, ?3)<=?1 ORDER BY expires_at LIMIT ?4"
     rows = store.query(f"{CONTEXTS} WHERE {where}", (now_ms, held_at_ms, HOLD_MS, limit))
     return [ContextRow(*row) for row in rows]
@@ -46,9 +52,12 @@ def idle_contexts(
 
 
 def next_keys(store: StateStore, first: int, limit: int) -> KeySlice | None:
-    """Find the next batch of about `limit` idempotency keys to check for expiry; None if there are
-    no more. The batch begins at the context with the internal number `first`, and includes all keys
-    of each context in it."""
+    """Return the next batch of about `limit` idempotency keys to check for expiry, or None if there
+    are no more.
+
+    Keys are scanned context by context, starting at the context whose primary key is `first`. A
+    context's keys are never split between batches.
+    """
     ordinals = "SELECT ordinal FROM keys WHERE ordinal>=?1 ORDER BY ordinal LIMIT ?2"
     ((last, oldest_at_ms),) = store.query(
         "SELECT max(ordinal), min(at) FROM keys"

@@ -52,8 +52,8 @@ class StoredFiles:
         self._query = query
 
     def held(self, ordinal: int) -> dict[bytes, HeldFile]:
-        """Return the files attached to the context with the internal number `ordinal`, by the hash
-        of their content."""
+        """Return a context's attached files, keyed by content hash. `ordinal` is the context's
+        primary key."""
         return {digest: decode_held(record) for digest, record in self._query(HELD, (ordinal,))}
 
     def chunk(self, digest: bytes, number: int) -> bytes | None:
@@ -65,18 +65,21 @@ class StoredFiles:
         return rows[0][0] if rows else None
 
     def holder(self, digest: bytes) -> str | None:
-        """The id of a context that has the file; None if there is none."""
+        """Return the id of any one context that uses the file with this content hash, or None if
+        the file is unused."""
         rows = self._query(_HOLDER, (digest,))
         return rows[0][0] if rows else None
 
     def next_object(self, after: bytes, last: bytes) -> tuple[bytes, int] | None:
-        """Return (digest, size in bytes) of the first file with a digest in (after, last] that is
-        in use and in object storage."""
+        """Step through the attached files in object storage, in order of their content hashes.
+        Return (hash, size in bytes) of the first file with `after < hash <= last`, or None. Files
+        that no context uses are skipped."""
         rows = self._query(_NEXT_OBJECT, (after, last))
         return (rows[0][0], decode_held(rows[0][1]).size_bytes) if rows else None
 
     def to_move(self, limit: int) -> list[tuple[bytes, int]]:
-        """Return (digest, size in bytes) of files that are in use and not yet in object storage."""
+        """Return (content hash, size in bytes) for up to `limit` attached files that have yet to be
+        moved from the database to object storage."""
         rows = self._query(_TO_MOVE, (limit,))
         return [(digest, decode_held(record).size_bytes) for digest, record in rows]
 
@@ -90,9 +93,11 @@ class Swept(NamedTuple):
 
 
 def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
-    """Write the pending changes to attached files to the database, and detach the files of the
-    `purged` contexts. Returns the names of the objects in object storage that these changes have
-    made obsolete."""
+    """Store changes to message attachments in the database, and release the attachments of the
+    deleted contexts whose primary keys are in `purged`.
+
+    Return the names of the replaced objects, which can now be deleted from object storage.
+    """
     many, replaced = connection.executemany, []
     many(
         "INSERT OR IGNORE INTO file_chunks VALUES(?,?,?)",
@@ -123,8 +128,8 @@ def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[in
 
 
 def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
-    """Delete about `rows_max` rows of files that no context uses or that have moved to object
-    storage. Unfinished uploads are kept."""
+    """Free database space by deleting the contents of files that are unused or have moved to object
+    storage. Stop after about `rows_max` rows. Uploads in progress are left alone."""
     machine = machine_record(read_applied(connection).machine)
     uploaded = {digest for upload in machine.uploads.values() for digest in upload.chunks}
     execute, left, objects = connection.execute, rows_max, []

@@ -13,7 +13,8 @@ from context_node.state.api.usage import MODELS_MAX, OTHER_MODELS
 from context_node.state.shard.ledger import DAY_MS, Charge
 
 DAYS_MAX: Final = 400
-"""Number of days for which token usage is kept. Days without usage do not count."""
+"""How many days of token usage statistics are kept. Only days with some usage count towards this
+limit."""
 
 _KEY: Final = "day, prefix, key_id, model, purpose"
 _COUNTS: Final = ("calls", "input", "output", "cache_read", "cache_write", "reasoning", "left_out")
@@ -40,14 +41,14 @@ _FORGET: Final = """DELETE FROM usage WHERE day<(WITH RECURSIVE days(day) AS (
 
 
 def add_charges(connection: apsw.Connection, charges: Sequence[Charge]) -> None:
-    """Add token usage to the daily sums. Each API key gets rows for `MODELS_MAX` models a day, and
-    any further models are summed together."""
+    """Add the token usage of model calls to the daily totals in the database."""
     models: dict[tuple[int, str, str], set[Any]] = {}
     rows = []
     for each in charges:
         owner = each.at_ms // DAY_MS, each.payer.prefix, each.payer.key_id
         if owner not in models:
             models[owner] = {model for (model,) in connection.execute(_MODELS, owner)}
+        # To bound the table's size, an API key gets separate rows for only MODELS_MAX models a day.
         is_apart = each.usage.model in models[owner] or len(models[owner]) < MODELS_MAX
         models[owner].add(model := each.usage.model if is_apart else OTHER_MODELS)
         counts = each.calls, *each.usage.counts, each.left_out_tokens
@@ -57,8 +58,11 @@ def add_charges(connection: apsw.Connection, charges: Sequence[Charge]) -> None:
 
 
 def sums_by(column: str, first_day: int, prefix: str) -> tuple[str, Sequence[Any]]:
-    """Build the query that sums token usage by `column`, for the tenants under `prefix`, from
-    `first_day` on (in days since 1970)."""
+    """Return the SQL and parameters to total token usage, grouped by `column`.
+
+    The query covers the tenants whose context id prefix starts with `prefix`. It begins on
+    `first_day`, counted in days since 1970.
+    """
     sums = ", ".join(f"total({name})" for name in _COUNTS)  # `sum` would raise at an overflow.
     wanted = "day>=? AND substr(prefix, 1, ?)=?"
     statement = f"SELECT {column}, {sums} FROM usage WHERE {wanted} GROUP BY 1"

@@ -1,16 +1,15 @@
-"""Lists the stored contexts of a shard, and counts those under an id prefix.
+"""Lists and counts the contexts in a shard's database.
 
-A *term* is a number that stands for something to filter by, such as a metadata value or an id
-prefix. The index `listings` has each term's contexts in the order of their last message. So a page
-in that order reads only its own entries, however large the shard is. With several terms, the query
-scans the rarest and looks up the others.
+Each value that a list can be filtered by, such as `user=42` or an id prefix, is represented by an
+integer called a *term*. The table `listings` maps each term to its contexts, ordered by the time of
+their last message. A page in that order is therefore cheap, however large the shard is. With
+several filters, the query scans the rarest term and checks the others.
 
-Invariant: a page begins strictly after `after`, so that no context is repeated, and none is skipped
-unless it moved. SQLite compares text as UTF-8 bytes. That is the order of code points, as in
-Python.
+Pages use keyset pagination, so a context is neither repeated nor skipped unless its sort key
+changes. SQLite and Python both sort ids by code point.
 
-The totals of a prefix are summed from its rows once, and then updated by each flush. They are kept
-only in memory, so they cannot differ from the rows after a crash or a snapshot.
+The number and size of the contexts under an id prefix are computed once, and then updated with each
+write. These totals are kept only in memory, so a crash or a snapshot cannot leave them out of date.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -24,8 +23,9 @@ from context_node.state.shard.index_terms import EVERY, indexed_prefixes, prefix
 from context_node.state.shard.list_filter import ListFilter, Position
 
 SORTED_MAX: Final = 256
-"""If fewer contexts than this match a filter, a query sorts them instead of scanning an index in
-the requested order."""
+"""A threshold for planning queries that list contexts. If fewer contexts than this match a filter,
+they are all fetched and sorted. Otherwise the query scans an index that is already in the requested
+order."""
 
 _BATCH_MAX: Final = 4_096
 _TIMES: Final = {"-updated_at": "c.updated_at", "-last_message_at": "c.last_message_at"}
@@ -42,11 +42,11 @@ _HAS_TERM: Final = (
 _LATEST: Final = 2**63 - 1
 
 Size = tuple[int, str, int, int]
-"""A context's (internal number, id, number of messages, size in bytes)."""
+"""The size of one context: (primary key, context id, number of messages, bytes)."""
 
 PREFIXES_MAX: Final = 100_000
-"""Maximum number of id prefixes whose storage totals are cached. At this number the cache is
-cleared, so that the prefixes of deleted API keys do not stay forever."""
+"""The maximum number of context id prefixes, such as tenants', whose storage totals are cached. A
+full cache is cleared, so that prefixes that are no longer used do not stay forever."""
 
 _SUM: Final = (
     "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
@@ -69,7 +69,8 @@ class _Scan(NamedTuple):
 
 
 class Listings:
-    """Lists the contexts in one state database. `query` runs a statement and returns its rows."""
+    """Finds the contexts in a shard's database that match the filters of a list request. `query`
+    runs an SQL statement and returns its rows."""
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
@@ -77,12 +78,16 @@ class Listings:
     def streams(
         self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
-        """Find the contexts that match a list request, starting after the cursor `after`. Returns
-        sorted iterators of (sort key, context id), which the caller merges.
+        """Find the contexts that match a list request. Return sorted iterators of (sort key,
+        context id) for the caller to merge.
 
-        `wanted` gives the id prefix, statuses and order. `terms` are the index keys of further
-        filters, such as metadata values, which must all match. The iterators query lazily, `batch`
-        rows at first, so later rows may reflect newer writes.
+        The iterators query the database lazily, so later rows may reflect newer writes.
+
+        Args:
+            wanted: The id prefix, statuses and sort order.
+            terms: Further filters that must all match, such as `user=42`, encoded as integers.
+            after: The cursor at which the previous page ended, if any.
+            batch: How many rows each iterator fetches in its first query.
         """
         if wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
@@ -99,8 +104,8 @@ class Listings:
         after: Position | None,
         batch: int,
     ) -> _Scan | None:
-        """Plan the query for a list ordered by last message. Returns None if it is clear that no
-        context matches."""
+        """Choose the cheapest way to list the matching contexts by the time of their last message.
+        Return the parts of the SQL query, or None if it is already clear that nothing matches."""
         prefixes = indexed_prefixes(wanted.prefix)[-1:]
         choices = [*terms, *map(prefix_term, prefixes)] or [EVERY]
         has_own_term = not wanted.prefix or prefixes == [wanted.prefix]
@@ -127,9 +132,13 @@ class Listings:
     def _rarest(
         self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
     ) -> tuple[int, int]:
-        """Choose the filter that matches the fewest contexts, whose index is the cheapest to scan.
-        `terms` has each filter's index key. Returns the chosen key and its number of matches,
-        capped at `limit`."""
+        """Pick the most selective filter of a request to list contexts, so that the query scans as
+        little as possible.
+
+        Each of `terms` is a filter, such as `user=42`, encoded as an integer. Return (the chosen
+        filter, its number of matches capped at `limit`). Contexts with messages newer than
+        `latest_ms` are not counted.
+        """
         densities = []
         for term in terms:
             rows = [self._query(_DENSITY, (term, one, latest_ms, limit))[0] for one in statuses]
@@ -157,7 +166,8 @@ class Listings:
 
 
 def prefix_end(prefix: str) -> str | None:
-    """Return the smallest text above all texts that begin with `prefix`; None if there is none."""
+    """Return the exclusive upper bound of all strings that start with `prefix`, for an SQL range
+    query: "abc" gives "abd". Return None if there is no such bound, as for an empty prefix."""
     while prefix:
         last = ord(prefix[-1])
         if last < 0x10FFFF:
@@ -169,15 +179,15 @@ def prefix_end(prefix: str) -> str | None:
 
 
 class PrefixTotals:
-    """Caches the number of contexts, messages and bytes under id prefixes, for one state database.
-    `query` runs a statement and returns its rows."""
+    """Caches how many contexts, messages and bytes a shard stores under each context id prefix,
+    such as a tenant's. `query` runs an SQL statement and returns its rows."""
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
         self._sums: dict[str, Totals] = {}
         self._lengths: set[int] = set()
-        """The distinct lengths of the cached id prefixes. Cutting a context's id to each length
-        finds the prefixes that it counts towards."""
+        """The distinct lengths of the id prefixes whose storage totals are cached. To find the
+        totals that a context belongs to, look up `id[:length]` for each length."""
 
     def stored(self, prefixes: Sequence[str]) -> list[Totals]:
         """Return, for each id prefix, the number of contexts, messages and bytes that the database
@@ -193,8 +203,12 @@ class PrefixTotals:
         return [self._sums[prefix] for prefix in prefixes]
 
     def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
-        """Compute how the totals of each cached prefix will change when these contexts are written
-        and deleted."""
+        """Return by how much a pending write will change the cached storage totals of each context
+        id prefix.
+
+        `written` has the new sizes of the changed contexts, and `deleted` the primary keys of the
+        removed ones. Call this before the write, because it reads the old sizes from the database.
+        """
         if not self._sums:
             return {}
         new = [size for size in written if self._prefixes(size[1])]
@@ -211,8 +225,8 @@ class PrefixTotals:
         return growth
 
     def add(self, growth: Mapping[str, Totals]) -> None:
-        """Add the changes in `growth` to the cached totals of each id prefix. Call this once they
-        are committed to the database."""
+        """Update the cached storage totals after a database write has been committed. `growth` maps
+        each context id prefix to its change in contexts, messages and bytes."""
         for prefix, change in growth.items():
             self._sums[prefix] += change
 
@@ -221,9 +235,12 @@ class PrefixTotals:
 
 
 def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
-    """Build the query parts that list contexts through the index of one filter, and check the other
-    filters for each. `term` and `terms` are the filters' index keys. With `has_row`, the table
-    `contexts` is joined to get all columns."""
+    """Build the FROM and WHERE clauses to list contexts through the filter index, `listings`.
+
+    Filters, such as `user=42`, are encoded as integers. The query scans the contexts that match
+    `term`, and keeps those that also match all of `terms`. Set `has_row` if it needs columns of the
+    `contexts` table too.
+    """
     others = [other for other in terms if other != term]
     source, entry = "listings AS c", "c"
     if has_row:
@@ -233,8 +250,9 @@ def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = 
 
 
 def _context_scan(statuses: Sequence[int], terms: Sequence[int]) -> _Scan:
-    """Build the query parts that scan the table `contexts` for those with one of `statuses` that
-    match all filters. `terms` are the filters' index keys."""
+    """Build the FROM and WHERE clauses to list contexts by scanning the `contexts` table. A context
+    must have one of `statuses` and match all `terms`, which are filters such as `user=42` encoded
+    as integers."""
     status = statuses if len(statuses) < len(STATUSES) else []
     conditions = ["c.status=?"] * len(status) + [_HAS_TERM] * len(terms)
     return _Scan("contexts AS c", conditions, [*status, *terms])

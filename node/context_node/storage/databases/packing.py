@@ -17,29 +17,30 @@ from context_node.state.messages.dictionary import DICTIONARY
 CHECKSUM_BYTES: Final = 4
 
 SHORT_BYTES_MAX: Final = 1024
-"""Messages up to this size are hard to shrink, so they get a higher compression level. Longer ones
-get the fastest level, because a flush blocks the event loop."""
+"""Messages of up to this many bytes compress poorly, so they get a higher Zstandard level. Longer
+ones get the fastest level, because compression can block the event loop."""
 
 _SEPARATOR: Final = b"\0"
 
 
 def pack(body: bytes, info: bytes) -> bytes:
-    """Compress a message's JSON `body` together with `info`, the encoded facts that are stored
-    about it."""
+    """Compress a message for storage. `body` is its JSON, and `info` is an encoded description with
+    its role and token counts."""
     compressor = _codecs.thorough if len(body) <= SHORT_BYTES_MAX else _codecs.fast
     # JSON contains no zero byte, so the first separator always marks the end of the body.
     return compressor.compress(_SEPARATOR.join((body, info)))
 
 
 def unpack(packed: bytes) -> tuple[bytes, bytes]:
-    """Decompress a stored message into its JSON body and the encoded facts that are stored about
-    it. Raises `zstandard.ZstdError` if it is damaged."""
+    """Decompress a stored message into (its JSON, an encoded description with its role and token
+    counts). Raises `zstandard.ZstdError` if the data is corrupt."""
     body, _, info = _codecs.decompressor.decompress(packed).partition(_SEPARATOR)
     return body, info
 
 
 def unpacked_bytes(packed: bytes) -> int:
-    """Read a message's decompressed size from its frame header. Raises `zstandard.ZstdError`."""
+    """Return the uncompressed size of a stored message without decompressing it. Raises
+    `zstandard.ZstdError` if its header is invalid."""
     return zstandard.frame_content_size(packed)
 
 

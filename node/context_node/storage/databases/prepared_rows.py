@@ -19,16 +19,17 @@ from context_node.state.shard.changes import Changes
 from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
 
 UNPREPARED_BYTES_MAX = 64 << 10
-"""Up to this many bytes of messages are compressed and indexed during the database write, which
-blocks the event loop for about 4 ms. Larger amounts are prepared in steps beforehand."""
+"""The most bytes of new messages that may be compressed and indexed for search in one go, which
+blocks the event loop for about 4 ms. Larger batches are processed one message at a time before they
+are written to the database."""
 
 PART_BYTES = 200
-"""When the time to index a message is estimated from its size, each of its parts counts as this
-many extra bytes."""
+"""The time needed to index a message for search is estimated from its size. Each content block,
+such as a text or a tool call, adds this many bytes to the estimate."""
 
 CHECKED_BYTES_MIN = 16 << 10
-"""Changes below this size are always quick to write to the database, so they are not checked for
-messages to compress beforehand."""
+"""Large batches of messages are compressed in advance, to keep the database write short. Batches
+smaller than this many bytes skip that step."""
 
 Words = tuple[int, bytes]
 """What the search index stores for a message: its word count, and the sorted 32-bit hashes of its
@@ -36,8 +37,8 @@ distinct words."""
 
 
 class Step(NamedTuple):
-    """A job that compresses one message and hashes its words, in any thread. `size_bytes` estimates
-    its cost."""
+    """A job that prepares one message for storage, by compressing it and hashing its words for the
+    search index. It may run in any thread. `size_bytes` estimates how much work it is."""
 
     size_bytes: int
     run: Callable[[], None]
@@ -49,15 +50,16 @@ def words_of(body: bytes) -> Words:
 
 
 class PreparedRows:
-    """Caches compressed messages and word hashes for the next flush. Missing values are computed on
-    demand."""
+    """A cache of compressed messages and their search index entries, filled ahead of a database
+    write so that the write itself is quick. Anything missing is computed on demand."""
 
     def __init__(self, *, has_index: bool) -> None:
         self._has_index = has_index
         self._packed: dict[tuple[bytes, bytes], bytes] = {}
         self._words: dict[bytes, Words] = {}
-        """Cached word hashes for the search index. The key is a message's body, or its compressed
-        bytes if the message was copied from a backup or another context."""
+        """Precomputed search index entries for the messages that are about to be stored. The key is
+        a message's JSON, or its compressed bytes if it was copied from a backup or another
+        context."""
 
     def packed(self, body: bytes, info: bytes) -> bytes:
         return (self._packed and self._packed.get((body, info))) or pack(body, info)
@@ -69,8 +71,9 @@ class PreparedRows:
         return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
 
     def steps_for(self, changes: Changes) -> list[Step]:
-        """Return the jobs that compress and index the pending messages; empty if little work is
-        left."""
+        """Return one job for each new message in `changes`, to compress and index it before it is
+        written to the database. Return no jobs if there is so little work that the write can do
+        it."""
         if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
             return []
         new = [row[1:] for row in changes.messages if row[1:] not in self._packed]

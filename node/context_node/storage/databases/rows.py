@@ -1,8 +1,7 @@
-"""Converts a shard's in-memory state to database rows and back. The blobs in the rows are encoded
-by the package `state`.
+"""Converts a shard's in-memory state to database rows and back.
 
-Invariant: the rows hold exactly the effects of the commands up to the applied index. Contexts that
-are read back equal the original ones (W5).
+The rows always reflect exactly the Raft log entries up to the applied index that is stored with
+them. A context that is read back equals the one that was written (promise W5 in docs/promises.md).
 """
 
 from collections.abc import Callable, Iterable
@@ -48,21 +47,22 @@ class Applied:
 
     index: int
     term: int
-    """The term of entry `index`."""
+    """The Raft term of the last applied log entry."""
     conf_state: bytes
-    """The Raft configuration at `index`, packed."""
+    """The encoded membership of the Raft group, as of the last applied log entry."""
     clock_ms: int
     """The newest timestamp in the shard's applied commands, in Unix milliseconds."""
     machine: bytes = b""
-    """The encoded `MachineRecord`: the shard's state other than contexts and policies."""
+    """The shard-wide state that belongs to no context or policy, such as the progress of a restore,
+    as an encoded `MachineRecord`."""
 
 
 NOTHING_APPLIED: Final = Applied(0, 0, b"", 0)
 
 
 class ContextRow(NamedTuple):
-    """A row of the table `contexts`. `ordinal` is the context's internal number, in [1, 2**31), and
-    is never reused. Times are Unix milliseconds, and `metadata` is JSON."""
+    """A row of the table `contexts`. `ordinal` is its integer primary key, which is in [1, 2**31)
+    and never reused. Times are Unix milliseconds, and `metadata` is JSON."""
 
     ordinal: int
     id: str
@@ -80,10 +80,11 @@ class ContextRow(NamedTuple):
     """1 if the context's window exceeds its token budget, otherwise 0."""
     last_message_at: int
     terms: str
-    """A JSON array of the index keys by which filtered lists find this context. Each is a number
-    that stands for something like a metadata value or an id prefix."""
+    """The filters under which this context appears in lists of contexts, such as `user=42` or an id
+    prefix. Each is encoded as an integer, and they are stored as a JSON array."""
     expires_at: int | None = None
-    """When the context expires by its own retention setting; None if it has no such setting."""
+    """When the context expires, in Unix milliseconds. None unless a retention period is set
+    directly on the context."""
 
 
 class ShardTotals(NamedTuple):
@@ -110,11 +111,13 @@ class StateDigest(NamedTuple):
 
     applied_index: int
     digest: bytes
-    """The hash; empty if the state could not be hashed at `applied_index`."""
+    """The hash of the replica's data. Empty if it could not be computed at the requested position
+    in the Raft log."""
 
 
 class PolicyRow(NamedTuple):
-    """The shard's copy of a named policy; `deleted` is 0 or 1."""
+    """A database row that holds a shard's copy of a named policy. `deleted` is a boolean, stored as
+    0 or 1."""
 
     name: str
     generation: int
@@ -124,23 +127,25 @@ class PolicyRow(NamedTuple):
 
 @dataclass(slots=True)
 class StateChanges:
-    """Everything that one flush writes in a single transaction: the applied index, the state
-    machine's `changes`, and the encoded rows of the changed contexts and policies.
+    """A batch of changes to write to a shard's database in one transaction, together with the Raft
+    log position that they bring it to.
 
-    Contexts are deleted and messages trimmed before new messages and keys are written. A row
-    replaces an existing one with the same key.
+    Old contexts and messages are deleted before new ones are written. A new row replaces any
+    existing row with the same primary key.
     """
 
     applied: Applied
     changes: Changes = field(default_factory=Changes)
     contexts: list[ContextRow] = field(default_factory=list)
     keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)
-    """The new idempotency keys to store, as (context's internal number, key, key's sequence number,
-    time in Unix milliseconds, hash of the request, encoded result)."""
+    """The new idempotency keys to store. Each row is (context's primary key, idempotency key,
+    sequence number, time in Unix milliseconds, hash of the request, encoded result)."""
     policies: list[tuple[str, int, int, bytes]] = field(default_factory=list)
-    """The changed policies, with the fields of `PolicyRow`."""
+    """The named policies to store, as rows of (name, change counter, deleted flag, encoded
+    policy)."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
-    """Changed instructions and tools, as (context's internal number, encoded record)."""
+    """The changed system prompts and tool definitions to store, as rows of (context's primary key,
+    encoded prompt and tools)."""
 
 
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -170,14 +175,14 @@ _encode_machine = record_encoder(MachineRecord)
 
 
 def machine_record(data: bytes) -> MachineRecord:
-    """Decode a shard's stored state other than its contexts and policies. Empty `data` gives the
-    state of a new shard."""
+    """Decode the shard-wide state that belongs to no context or policy, such as the progress of a
+    restore. Empty `data` gives the state of a new shard."""
     return _machines.decode(data) if data else MachineRecord()
 
 
 def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Applied:
-    """Build the record of a state machine's log position and shard-wide state, which each flush
-    stores."""
+    """Bundle a Raft log position with the state machine's shard-wide state, such as its clock and
+    counters. The result is stored with every write to the shard's database."""
     record = MachineRecord(
         next_ordinal=machine.next_ordinal,
         cluster=machine.cluster.encode(),
@@ -200,8 +205,8 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
 
 
 def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) -> StateChanges:
-    """Convert the machine's changes to rows, together with the applied index that they belong
-    to."""
+    """Convert the state machine's unsaved changes to database rows. `index`, `term` and
+    `conf_state` give the last applied Raft log entry and the group's membership at that point."""
     changes = machine.changes
     rows = StateChanges(to_applied(machine, index, term, conf_state), changes)
     for context in changes.contexts.values():
@@ -234,9 +239,13 @@ def context_row(
     own: Preamble,
     terms: Iterable[int],
 ) -> ContextRow:
-    """Build a context's database row. `own` has the instructions and tools set on the context, and
-    `terms` its index keys for filtered lists. Call `Context.record` before this, because it updates
-    the token count in `meta`."""
+    """Build the row of the `contexts` table for one context.
+
+    `record` is the encoded context, and `own` holds its system prompt and tools. `terms` are the
+    list filters that it matches, encoded as integers.
+
+    Call `Context.record` first, because that also brings the token count in `meta` up to date.
+    """
     times = meta.created_at_ms, meta.updated_at_ms
     sizes = (
         meta.last_seq,
@@ -261,7 +270,7 @@ def context_row(
 
 
 def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
-    """Rebuild a state machine from its stored records, without loading any context."""
+    """Rebuild a shard's in-memory state machine from its database rows. Contexts are not loaded."""
     kept = machine_record(applied.machine)
     machine = Machine(clock_ms=applied.clock_ms, next_ordinal=kept.next_ordinal)
     machine.cluster = ClusterState.decode(kept.cluster)

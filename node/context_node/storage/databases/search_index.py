@@ -1,16 +1,16 @@
 """The full-text search index of a shard's messages. It stores 32-bit hashes of words, and no text.
 
-No row mixes two contexts, so a purge or an erasure rewrites little. A message has the same row id
-as in the table `messages`, and stays in the index when its text moves to the archive.
+A message is indexed in the transaction that stores it, under its row id in the table `messages`. It
+stays in the index when its text moves to the archive. There are three tables:
 
-- `search_words` has a row for each recent or long message: its word count, and the sorted hashes
-  of its distinct words.
-- `search_blocks` has the other messages, as one inverted index (`_Block`) for every `BLOCK_ROWS`
-  consecutive row ids.
-- `search_state` has the row id from which messages may be missing, because indexing was off.
+- `search_words` has one row for each recent or long message, with its word count and word hashes.
+- `search_blocks` holds the other messages. Each row, or *block*, is a small inverted index of
+  `BLOCK_ROWS` consecutive messages.
+- `search_state` records where to resume indexing if search was turned off for a while.
 
-Invariants: messages are indexed in the transaction that stores them, and each is in at most one of
-the first two tables. Replicas may differ in which, so their comparison ignores the index.
+No row mixes two contexts, so deleting a context or a message is cheap. No message is in both of the
+first two tables. Replicas may move messages into blocks at different times, so the index is ignored
+when replicas are compared.
 """
 
 from array import array
@@ -72,9 +72,12 @@ class SearchIndex:
         self._query = query
 
     def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
-        """Search the messages whose row ids are in `spans`, and add the matches to `found`. This
-        generator yields after each short step, so that the caller can let other work run, including
-        database writes. `spans` may cover at most `ROWS_PER_STEP` row ids."""
+        """Search the messages in the row id ranges `spans`. `found` holds the query's words and
+        collects the matches. The ranges may cover at most `ROWS_PER_STEP` messages in total.
+
+        The generator yields at intervals so that the caller can let other work run, including
+        database writes.
+        """
         numbers = {
             number
             for first, last in spans
@@ -106,8 +109,11 @@ class SearchIndex:
 def write(
     connection: apsw.Connection, changes: Changes, prepared: PreparedRows, *, is_on: bool
 ) -> None:
-    """Add the new messages in `changes` to the search index if `is_on`. Erased messages are removed
-    from the index in any case."""
+    """Update the search index with the new and erased messages in `changes`.
+
+    If search is turned off (`is_on` is false), new messages are skipped and the index is marked as
+    incomplete. Erased messages are always removed.
+    """
     if is_on:
         loaded = (
             (at, prepared.loaded_words(packed))
@@ -129,8 +135,8 @@ def write(
 
 
 def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
-    """Index about `bytes_max` of the messages that were stored while indexing was off. Returns
-    whether the index is now complete."""
+    """Add messages to the search index that were stored while search was turned off. Stop after
+    about `bytes_max` bytes, and return whether the index is now complete."""
     first = connection.execute("SELECT missing_from FROM search_state").get
     bodies: dict[int, bytes] = {}
     statement = "SELECT row_id, packed FROM messages WHERE row_id>=? ORDER BY row_id"
@@ -148,19 +154,22 @@ def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
 
 
 class _Block(NamedTuple):
-    """An inverted index of `BLOCK_ROWS` consecutive messages, stored as a row of `search_blocks`. A
-    message's offset is its row id modulo `BLOCK_ROWS`."""
+    """One block of the search index. For `BLOCK_ROWS` consecutive messages, it maps each word to
+    the messages that contain it. Within a block, a message is identified by its *offset*: its row
+    id modulo `BLOCK_ROWS`."""
 
     number: int
     sizes: bytes = array("i", [-1] * BLOCK_ROWS).tobytes()
-    """Each message's word count as a 32-bit integer; -1 for a message that is not in the block."""
+    """The word count of each message in this block of the search index, as an array of 32-bit
+    integers. A position without a message holds -1."""
     hashes: bytes = b""
-    """The sorted hashes of the block's distinct words."""
+    """The sorted 32-bit hashes of all distinct words in this block of the search index."""
     ends: bytes = b""
-    """For each word, a 16-bit position in `offsets`: the end of the list of the messages that
-    contain the word."""
+    """The field `offsets` concatenates one list of matching messages for each indexed word. This
+    array of 16-bit integers says where each word's list ends."""
     offsets: bytes = b""
-    """For each word hash, the offsets of the messages that contain the word, one byte each."""
+    """For each indexed word, the list of messages that contain it, with all lists concatenated. A
+    message takes one byte: its position within this block of the search index."""
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
         """Return a copy of this block of the search index with some messages removed and others
@@ -192,9 +201,12 @@ def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
 def _update_blocks(
     connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
 ) -> None:
-    """Merge short messages from their own rows of the search index into shared blocks. This builds
-    the blocks whose numbers are in `due`. It also rebuilds the blocks that contain changed or
-    erased messages (the row ids in `replaced`), dropping their old words."""
+    """Create or update blocks of the search index, each of which merges the entries of many short
+    messages into one row.
+
+    `due` lists the numbers of the blocks to create. `replaced` lists the row ids of changed or
+    erased messages, whose old words are dropped from any existing block.
+    """
     execute = connection.execute
     statement = f"SELECT number FROM search_blocks WHERE number {_IN_LIST}"
     found: Any = execute(statement, (_as_json({at // BLOCK_ROWS for at in replaced}),))

@@ -1,12 +1,10 @@
-"""Raft snapshots of a shard: a consistent copy of its database, which is described by a manifest,
-sent in chunks, and installed as the receiver's new database.
+"""Takes and receives Raft snapshots. A snapshot is a consistent copy of a shard's database file,
+sent in chunks. A *manifest* gives its position in the Raft log and the checksum of each chunk.
 
-Invariants
-- Index, term and configuration of a snapshot are read from the copied file, never from memory.
-- A received snapshot is installed only if all checksums match and its database agrees with the
-  manifest.
-- The new file is durable before the Raft log refers to it (P6). The next start removes files that
-  the log does not refer to.
+- The sender reads the log position and group membership from the copy, never from memory.
+- The receiver installs the file only if it matches the manifest.
+- The receiver syncs the file before recording its name in the Raft log (rule P6 in
+  docs/internals/rules.md). After a crash in between, the next start deletes the file.
 """
 
 import os
@@ -27,15 +25,15 @@ CHUNKS_MAX = 1 << 20
 
 
 class SnapshotRefused(Exception):
-    """A chunk, a manifest or the received database is invalid. Nothing was installed."""
+    """A Raft snapshot is damaged, incomplete or inconsistent with its description, and was not
+    installed."""
 
 
 class Manifest(msgspec.Struct, frozen=True, array_like=True):
-    """Describes a snapshot, which holds everything up to log entry `index` of `term` and the Raft
-    configuration at that index.
+    """Describes a Raft snapshot of a shard, so that the receiver can verify it.
 
-    The file of `size_bytes` is cut into chunks of `chunk_bytes`; the last may be shorter.
-    `checksums` has the BLAKE2b hash of each.
+    The snapshot includes all log entries up to `index`. Its file is sent in chunks of
+    `chunk_bytes`, of which the last may be shorter. `checksums` has the BLAKE2b hash of each chunk.
     """
 
     shard: int
@@ -77,7 +75,8 @@ _manifests = msgspec.msgpack.Decoder(Manifest)
 
 
 class Snapshot:
-    """A copy of a shard on this node's disk. It is sent chunk by chunk and then discarded."""
+    """A Raft snapshot that is ready to send: a temporary copy of a shard's database, which is read
+    in chunks and then deleted."""
 
     def __init__(self, manifest: Manifest, path: str, disk: DiskAccess) -> None:
         self.manifest = manifest
@@ -85,8 +84,8 @@ class Snapshot:
         self._disk = disk
 
     def chunk(self, number: int) -> bytes:
-        """Read chunk `number`, counted from 0. Blocks; call it in a thread. Raises `OSError`, and
-        `SnapshotRefused` if the copy is damaged."""
+        """Read the snapshot's chunk `number`, counted from 0. This blocks, so call it in a thread.
+        Raises `OSError` if the read fails, and `SnapshotRefused` if the checksum is wrong."""
         size = self.manifest.chunk_bytes
         chunk = self._disk.read_at(self._path, number * size, size)
         self.manifest.check(number, chunk)
@@ -101,10 +100,11 @@ class Snapshot:
 async def take(
     store: StateStore, path: str, worker: Worker, disk: DiskAccess, chunk_bytes: int = CHUNK_BYTES
 ) -> Snapshot:
-    """Take a snapshot by copying a shard's database to `path`. Write the replica's in-memory
-    changes to the database first. Later writes may run during the copy, and are not included.
+    """Take a Raft snapshot by copying a shard's database to `path`.
 
-    Raises `StorageError` if the copy cannot be written.
+    The caller must first write any changes that are only in memory to the database. Writes may
+    continue during the copy, but are not included. Raises `StorageError` if the copy cannot be
+    written.
     """
 
     def copy() -> Manifest:
@@ -137,8 +137,8 @@ async def take(
 
 
 class IncomingSnapshot:
-    """A snapshot that is being received, and becomes the state database at `path`. Chunks may
-    arrive in any order and more than once.
+    """A Raft snapshot that is being received, and will become the shard's database at `path`.
+    Chunks may arrive in any order and more than once.
 
     All methods block on the disk, so call them in a thread.
     """
@@ -147,20 +147,21 @@ class IncomingSnapshot:
         self.manifest = manifest
         self.path = path
         self.is_named = False
-        """Whether the Raft log may already refer to this snapshot as the replica's database. If so,
-        the file must be kept even after an error, because the node's next start may need it."""
+        """True once the node may have recorded this snapshot's file as the shard's current
+        database. From then on the file must not be deleted, even after an error, because a restart
+        may need it."""
         self._options = options
         self._partial = path + ".partial"
         self._missing = set(range(len(manifest.checksums)))
 
     @property
     def missing(self) -> Sequence[int]:
-        """The numbers of the missing chunks, ascending."""
+        """The numbers of the snapshot's chunks that have not arrived yet, in ascending order."""
         return sorted(self._missing)
 
     def add(self, number: int, chunk: bytes) -> None:
-        """Store a chunk. Raises `SnapshotRefused` if it does not match the manifest, and `OSError`
-        if it cannot be written."""
+        """Write one received chunk of the snapshot to disk. Raises `SnapshotRefused` if its
+        checksum is wrong, and `OSError` if the write fails."""
         manifest = self.manifest
         manifest.check(number, chunk)
         if number in self._missing:
@@ -168,10 +169,10 @@ class IncomingSnapshot:
             self._missing.discard(number)
 
     def finish(self) -> None:
-        """Verify the fully received snapshot, fsync it, and move it to its final path (P6).
+        """Verify the fully received snapshot, fsync it, and move it to its final path.
 
-        Raises `SnapshotRefused` if chunks are missing or the database does not match the manifest,
-        and `OSError` or `StorageError` if the disk fails.
+        Raises `SnapshotRefused` if chunks are missing or the database is not what the sender
+        announced, and `OSError` or `StorageError` if the disk fails.
         """
         manifest, disk = self.manifest, self._options.disk
         if self._missing:
@@ -199,27 +200,30 @@ class IncomingSnapshot:
                 f"the snapshot of shard {manifest.shard} is at entry {applied.index}, not"
                 f" {manifest.index}"
             )
+        # The file must be durable before the Raft log refers to it (P6).
         disk.sync_file(self._partial)
         disk.rename(self._partial, self.path)
         remove_database(self._partial, disk)
         disk.sync_directory(os.path.dirname(self.path))
 
     def discard(self) -> None:
-        """Remove the received files, except for a database that the log may refer to.
-        Idempotent."""
+        """Delete the files of a received snapshot. The finished database is kept if the node may
+        already have recorded it as the shard's current one. Idempotent."""
         for path in (self._partial,) if self.is_named else (self._partial, self.path):
             remove_database(path, self._options.disk)
 
 
 def remove_database(path: str, disk: DiskAccess) -> None:
-    """Remove a database with its WAL, its journal and the file that counts its commits."""
+    """Delete a SQLite database and its companion files, such as the WAL. Missing files are
+    ignored."""
     for name in (path + MARK_SUFFIX, path, path + "-wal", path + "-journal"):
         if disk.exists(name):
             disk.remove(name)
 
 
 def _check_database(path: str, disk: DiskAccess) -> None:
-    """Check every page of a database without a WAL. Raises `StorageError`."""
+    """Verify the checksum of every page in a SQLite file, and raise `StorageError` if one is wrong.
+    The database must not have a WAL."""
     try:
         connection = connect(path, disk)
     except apsw.Error as error:

@@ -1,21 +1,26 @@
-"""The state database of one replica: a SQLite file for each generation of its state.
+"""The SQLite database in which a replica stores its shard's data.
 
-Invariants
-- The effects of log entries and the applied index change in one transaction. After a crash the
-  database holds exactly the effects of the entries up to its applied index, and the log is replayed
-  from there (H3).
-- A flush is durable only after `checkpoint` returned True for its applied index. The log may
-  be truncated up to there and no further (P7). The value of `applied` right after opening is
-  durable, because opening rewrites the WAL (P9).
-- An error that leaves the disk in doubt poisons the store: every later call raises (P10). A full
-  disk does not: the flush changed nothing and may be repeated. Nor does corruption: it fails only
-  the calls that need a damaged page, and sets `corruption`.
+Raft log entries are applied in memory first. A *flush* then writes their effects and the new
+applied index in one transaction. After a crash, the log is replayed from that index (promise H3 in
+docs/promises.md).
 
-Threads: reads and `flush` run on the owner's thread, the event loop. `checkpoint`, `vacuum`,
-`shrink`, `scrub`, `backup`, `read`, `reader` and `digest` are for a worker. They open a second
-connection; with a single one, every read of the shard would wait for a checkpoint's fsync.
-Reads continue in the meantime, but the owner must not flush during the first three. With
-`exclusive` (a disk without shared memory), all calls share one connection and must not overlap.
+A flush is durable only once `checkpoint` has returned True. Until then, the Raft log must keep its
+entries (rule P7 in docs/internals/rules.md). Opening the database also makes its content durable,
+by rewriting the WAL (P9).
+
+There are three kinds of failure:
+
+- If the disk is full, the flush changes nothing and may be retried.
+- If a page is corrupt, `corruption` is set, and only the calls that need that page fail.
+- If the state of the disk is unknown, the store is *poisoned*: every later call raises (P10).
+
+Ordinary reads and `flush` run on the event loop. The slow methods run in a worker thread with a
+second connection, so that reads never wait for an fsync:
+
+- `checkpoint`, `vacuum` and `shrink` must not overlap with a flush.
+- `scrub`, `backup`, `read`, `reader` and `digest` may overlap with one.
+
+With the option `exclusive` there is only one connection, and no calls may overlap.
 """
 
 import hashlib
@@ -86,8 +91,8 @@ SWEEP_BYTES_PER_FLUSH: Final = 128 << 10
 database. This bounds how long a purge blocks the event loop, and how much the WAL grows."""
 
 STEP_BYTES: Final = 2 << 20
-"""Approximate bytes that background cleanup deletes or moves in a database between two checkpoints.
-The WAL grows by as much, so this must be small enough for a nearly full disk."""
+"""Roughly how many bytes background cleanup may delete or move in a database before it checkpoints.
+The WAL grows by the same amount, so this must be small enough for a nearly full disk."""
 
 NAME_BYTES: Final = 12
 """Length of the stored hash of a message id or an idempotency key. Among a million of them in one
@@ -106,30 +111,32 @@ _REWRITES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class StateOptions:
-    """How a state database is opened."""
+    """Options for opening a shard's SQLite database."""
 
     cache_bytes: int = CACHE_BYTES_MIN
     """Size of SQLite's page cache."""
     synchronous: Synchronous = "NORMAL"
-    """SQLite's `synchronous` setting. Only a test uses OFF, to show that it loses data."""
+    """The value of SQLite's `PRAGMA synchronous`. OFF can lose data in a power failure, and is only
+    for tests."""
     exclusive: bool = False
-    """Whether all calls share one connection and so must not overlap. A VFS without shared memory
-    needs this."""
+    """Whether to use a single SQLite connection for all threads, in which case calls must not
+    overlap. This is needed for a SQLite VFS that does not support shared memory."""
     has_index: bool = True
     """Whether new messages are indexed for search."""
     disk: DiskAccess = REAL_DISK
     on_corruption: Callable[[StorageCorrupt], None] = lambda _error: None
-    """Called, in any thread, for the first corruption that an open store finds."""
+    """A callback for the first time that corruption is found in the open database. It may be called
+    from any thread."""
 
 
 class StateStore:
     """The SQLite database in which a replica stores its shard's contexts, messages and files."""
 
     def __init__(self, path: str, shard: int, options: StateOptions = StateOptions()) -> None:
-        """Open and migrate the database of `shard` at `path`, or create an empty one.
+        """Open the database of `shard` at `path`, creating it or upgrading its format if necessary.
 
-        Raises `StorageError`, also for another shard's file or a format that this release does not
-        read.
+        Raises `StorageError` if the file cannot be opened, belongs to another shard, or has an
+        unsupported format.
         """
         self.path = path
         self.shard = shard
@@ -152,27 +159,31 @@ class StateStore:
         self.totals = PrefixTotals(self.query)
         self.files = files.StoredFiles(self.query)
         self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
-        """Names of unused files that should be deleted from object storage. The list is bounded and
-        only in memory, because a later scan for orphaned files finds any that it loses."""
+        """A queue of the names of unused files to delete from object storage. Losing names to an
+        overflow or a restart is harmless, because a later scan for orphaned files finds them."""
         self.listings = Listings(self.query)
         self.search = search_index.SearchIndex(self.query)
         self.prepared = PreparedRows(has_index=options.has_index)
-        """Compressed messages and word hashes, computed ahead of the next flush."""
+        """A cache of compressed messages and their search index entries, filled in advance to keep
+        the next database write short."""
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
-            """The shard's numbers of contexts, messages and bytes, as of the last flush."""
+            """The shard's numbers of contexts, messages and bytes, as of the last write to its
+            database."""
             self.has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
-            """Whether there may be unused file contents to delete."""
+            """Whether the database may hold attachments that are no longer needed and have yet to
+            be deleted."""
             self.is_index_due = (
                 options.has_index and not self._execute(search_index.IS_COMPLETE).get
             )
-            """Whether the search index lacks messages that were stored while it was off."""
+            """Whether the search index needs to catch up on messages that were stored while search
+            was turned off."""
             self.file_bytes = 0
             """Size of the database without its WAL, as of the last checkpoint."""
             self.spare_bytes = 0
-            """Size of the database's free pages at the last checkpoint, which `shrink` can
-            release."""
+            """The bytes of unused space in the database file, as of the last checkpoint. `shrink`
+            returns this space to the file system."""
             self._measure(self._database)
         except (
             apsw.Error,
@@ -189,8 +200,8 @@ class StateStore:
     # --- reading ------------------------------------------------------------------------------
 
     def applied(self) -> Applied:
-        """Return the log position up to which this database is written; `NOTHING_APPLIED` if it is
-        new."""
+        """Return the position of the last Raft log entry whose effects are in this database. For a
+        new database, its index is 0."""
         return self._applied
 
     def context_by_id(self, context_id: str) -> ContextRow | None:
@@ -199,22 +210,28 @@ class StateStore:
         return ContextRow(*row) if row is not None else None
 
     def records(self, context_ids: Sequence[str]) -> list[tuple[str, int, bytes]]:
-        """Return (id, internal number, encoded record) for each of these contexts that exists."""
+        """Fetch several contexts by id, as rows of (id, primary key, encoded context). Unknown ids
+        are skipped."""
         return self.query(sql.RECORDS, (msgspec.json.encode(context_ids).decode(),))
 
     def context_by_ordinal(self, ordinal: int) -> ContextRow | None:
-        """Return the context with this internal number; None if there is none."""
+        """Return the context whose integer primary key is `ordinal`, or None if there is none."""
         row = self._one(sql.CONTEXTS + " WHERE ordinal=?", (ordinal,))
         return ContextRow(*row) if row is not None else None
 
     def preamble(self, ordinal: int) -> Preamble:
-        """Return the instructions and tools that are set on the context itself."""
+        """Return a context's system prompt and tool definitions, not including any that it inherits
+        from a policy. `ordinal` is the context's primary key."""
         row = self._one("SELECT record FROM preambles WHERE ordinal=?", (ordinal,))
         return NO_PREAMBLE if row is None else decode_preamble(row[0])
 
     def messages(self, ordinal: int, ranges: Iterable[Range]) -> list[BodyInfoRow]:
-        """Return (seq, body, info) of the messages in `ranges`, which include both ends, in the
-        order of the ranges."""
+        """Read a context's messages in the given inclusive seq ranges, in the order of the ranges.
+        `ordinal` is the context's primary key.
+
+        Each result is (seq, the message's JSON, an encoded description with its role and token
+        counts).
+        """
         found: list[BodyInfoRow] = []
         for first, last in ranges:
             found += self._unpacked(_MESSAGES, _rowids(ordinal, first, last))
@@ -223,14 +240,15 @@ class StateStore:
     def page(
         self, ordinal: int, first: int, last: int, limit: int, reverse: bool = False
     ) -> list[BodyRow]:
-        """Return (seq, body) of at most `limit` messages with seq in [first, last], descending if
-        `reverse`."""
+        """Return (seq, JSON) for up to `limit` of a context's messages from seq `first` to `last`,
+        newest first if `reverse` is set. `ordinal` is the context's primary key."""
         statement = _MESSAGES + (" DESC LIMIT ?" if reverse else " LIMIT ?")
         found = self._unpacked(statement, (*_rowids(ordinal, first, last), limit))
         return [(seq, body) for seq, body, _ in found]
 
     def message_ids(self, ordinal: int, ids: Iterable[str]) -> dict[str, IdRow]:
-        """Look up message ids in a context. Unknown ids are left out of the result."""
+        """Look up messages by the ids that the client gave them, and return a row with the seq of
+        each. Unknown ids are skipped. `ordinal` is the context's primary key."""
         statement = (
             "SELECT seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id=?"
         )
@@ -240,14 +258,18 @@ class StateStore:
     def patched_rows(
         self, ordinal: int, first: int, last: int, after_revision: int = 0
     ) -> dict[int, PatchedRow]:
-        """Return the metadata patches of the messages in [first, last] that are newer than
-        `after_revision`, by seq."""
+        """Return the edits that clients have made to the metadata of the messages `first` to
+        `last`, by seq.
+
+        `ordinal` is the context's primary key. To get only recent edits, pass an earlier value of
+        the context's change counter as `after_revision`.
+        """
         rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
         return {row[0]: PatchedRow(*row) for row in rows}
 
     def key(self, ordinal: int, key: str) -> KeyRow | None:
-        """Look up an idempotency key, with the result of its write, in the context with the
-        internal number `ordinal`. Returns None if the key is unknown."""
+        """Look up an idempotency key and the stored result of its request, or return None if the
+        key is unknown. `ordinal` is the context's primary key."""
         row = self._one(
             "SELECT number, at, digest, result FROM keys WHERE ordinal=? AND key=?",
             (ordinal, name_hash(key)),
@@ -258,19 +280,24 @@ class StateStore:
         return KeyRow(number, at_ms, digest, decode_result(result))
 
     def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
-        """Return the records of each time that a context's window was compacted or replaced, for
-        the context versions in [first, last], oldest first. A `limit` of -1 returns all."""
+        """Whenever a context's window is compacted or replaced, its new layout is saved. Return the
+        layouts saved from context version `first` to `last`, oldest first.
+
+        `ordinal` is the context's primary key. A `limit` of -1 means no limit.
+        """
         rows = self.query(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
-        """Return the record of the last time that a context's window was compacted or replaced, at
-        or before the context version `version`; None if there is none."""
+        """Whenever a context's window is compacted or replaced, its new layout is saved. Return the
+        newest layout saved at or before the context version `version`, or None. `ordinal` is the
+        context's primary key."""
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
 
     def take_charged_days(self) -> set[int]:
-        """Return the days, counted from 1970, whose token sums have changed since the last call."""
+        """Return the days whose token usage totals have changed since this method was last called.
+        Days are counted from 1970."""
         days, self._charged_days = self._charged_days, set()
         return days
 
@@ -343,11 +370,12 @@ class StateStore:
     # --- for a worker -------------------------------------------------------------------------
 
     def checkpoint(self, wal_keep_bytes: int = WAL_KEEP_BYTES) -> bool:
-        """Make everything written so far durable, by copying the WAL into the database. The WAL
-        file is then reused, or emptied if it is larger than `wal_keep_bytes`.
+        """Make all writes so far durable, by running a SQLite WAL checkpoint.
 
-        Returns True if the Raft log may now be truncated up to the database's applied index, and
-        False if a reader blocked the checkpoint, which must then be retried.
+        Return True on success, after which the Raft log entries behind those writes may be dropped.
+        Return False if a reader blocked the checkpoint, which must then be retried.
+
+        The WAL file is truncated if it is larger than `wal_keep_bytes`.
         """
         written = self._pages
         with self._worker_connection("checkpoint") as connection:
@@ -361,8 +389,9 @@ class StateStore:
         return complete
 
     def sweep_files(self, bytes_max: int) -> int:
-        """Delete about `bytes_max` of unused file chunks, and return the bytes that this added to
-        the WAL. No flush may run during the call."""
+        """Delete about `bytes_max` bytes of attachments that the database no longer needs, and
+        return by how many bytes the WAL grew. Nothing else may write to the database during the
+        call."""
         with self._worker_connection("sweep") as connection:
             before = pages_written(connection)
             with self._transaction(connection):
@@ -372,8 +401,8 @@ class StateStore:
             return (pages_written(connection) - before) * WAL_FRAME_BYTES
 
     def fill_index(self, bytes_max: int) -> None:
-        """Add to the search index about `bytes_max` of the messages that were stored while indexing
-        was off. Nothing else may write to the database during the call."""
+        """Add messages to the search index that were stored while search was turned off, stopping
+        after about `bytes_max` bytes. Nothing else may write to the database during the call."""
         with self._worker_connection("index") as connection:
             with self._transaction(connection):
                 is_complete = search_index.add_missing(connection, bytes_max)
@@ -406,16 +435,19 @@ class StateStore:
         return not self.has_files_to_sweep
 
     def shrink(self, bytes_max: int) -> None:
-        """Release about `bytes_max` of free pages. The file becomes smaller at the next
-        checkpoint."""
+        """Return about `bytes_max` bytes of unused database space to the file system. The file
+        shrinks at the next checkpoint."""
         with self._worker_connection("shrink") as connection, self._transaction(connection):
             pages = -(-bytes_max // PAGE_BYTES)
             connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
 
     def scrub(self, first: int, count: int) -> int | None:
-        """Verify the checksums of `count` database pages, starting at page `first` (counted from
-        0). Returns the file's total number of pages, or None if an unfinished checkpoint must
-        complete first. Raises `StorageError`."""
+        """Look for disk corruption by verifying the checksums of `count` database pages, starting
+        at the zero-based page `first`. Raises `StorageError` if a page is damaged.
+
+        Return the total number of pages in the file. Return None, without checking, if a WAL
+        checkpoint has to finish first.
+        """
         with self._worker_connection("scrub", poisons=False) as connection:
             return (
                 None if self._mark.needs_wal else check_pages(connection, self.path, first, count)
@@ -458,7 +490,8 @@ class StateStore:
 
     @contextmanager
     def reader(self) -> Iterator["StateStore"]:
-        """Yield a view of this store with its own connection, for reading in another thread."""
+        """Yield a copy of this object with its own SQLite connection, so that another thread can
+        read the database."""
         with self._worker_connection("read", poisons=False) as connection:
             reader = shallow_copy(self)
             reader._database, reader._execute = connection, connection.execute
@@ -485,7 +518,8 @@ class StateStore:
         return StateDigest(applied.index, hashed.digest())
 
     def close(self) -> None:
-        """Checkpoint and close. May be repeated. Raises `StorageError`."""
+        """Checkpoint the WAL and close the database. Closing twice is harmless. Raises
+        `StorageError` on failure."""
         is_trusted = self._poison is None and self.corruption is None
         self._poison = self._poison or StorageFailed(self.path, "use", "the store is closed")
         try:
@@ -576,9 +610,9 @@ class StateStore:
 
     @contextmanager
     def _worker_connection(self, operation: str, poisons: bool = True) -> Iterator[apsw.Connection]:
-        """Yield a connection for a job in a worker thread. It is separate from the event loop's
-        connection, because apsw refuses concurrent use. With `poisons`, an I/O error makes the
-        store unusable."""
+        """Yield a SQLite connection for use in a worker thread. `operation` names the job in error
+        messages. If `poisons` is true, an I/O error makes all later calls on this store fail
+        too."""
         self._check_usable()
         connection: apsw.Connection | None = None
         try:
@@ -586,6 +620,7 @@ class StateStore:
             if self._options.exclusive:
                 yield self._database
             else:
+                # apsw does not allow two threads to use one connection at the same time.
                 connection = open_second_connection(self.path, self._options.disk)
                 yield connection
         except (apsw.Error, OSError, StorageCorrupt) as error:

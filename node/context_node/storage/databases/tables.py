@@ -154,11 +154,13 @@ _SWEPT: Final = (
 key column, expression for a row's size)."""
 
 SWEPT_ROW_BYTES: Final = 64
-"""Estimated size of a row without its large columns, used to limit how much is deleted at once."""
+"""The estimated fixed overhead of a database row, in bytes. The rows of deleted contexts are
+removed in batches of limited size, and each row counts as this much plus its payload."""
 
 _SWEPT_CONTEXT_BYTES: Final = 8 << 10
-"""Estimated bytes that deleting a context writes in addition to its rows, because database pages
-that it shares with other contexts are rewritten."""
+"""The estimated fixed cost, in bytes written, of removing one deleted context from the database. It
+accounts for rewriting the pages that the context shares with others, and helps to limit the size of
+a cleanup batch."""
 
 _GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -194,8 +196,8 @@ def read_meta(connection: apsw.Connection) -> dict[str, Any]:
 
 
 def read_applied(connection: apsw.Connection) -> Applied:
-    """Read the log position up to which a database is written. Raises `KeyError` if it was never
-    initialized."""
+    """Return the position of the last Raft log entry whose effects are in a shard's database.
+    Raises `KeyError` if the database was never initialized."""
     meta = read_meta(connection)
     return Applied(
         meta["applied_index"],
@@ -207,9 +209,12 @@ def read_applied(connection: apsw.Connection) -> Applied:
 
 
 def sweep(connection: apsw.Connection, bytes_max: int, *, must_advance: bool = False) -> bool:
-    """Delete up to `bytes_max` of the rows left by deleted contexts, and return whether any remain.
-    The limit matters because overwriting them takes as much space in the WAL. With `must_advance`,
-    the first row is deleted however large it is."""
+    """Remove a batch of the rows that deleted contexts have left behind, and return whether any
+    remain.
+
+    The batch is limited to `bytes_max`, because the WAL grows by as much as is deleted. With
+    `must_advance`, at least one row is removed even if it exceeds the limit.
+    """
     execute, left = connection.execute, bytes_max
     while (ordinal := execute(FIRST_PENDING_DELETION).get) is not None:
         names = {"ordinal": ordinal, "first": rowid(ordinal, 0), "last": rowid(ordinal, SEQ_MASK)}
@@ -232,7 +237,8 @@ def sweep(connection: apsw.Connection, bytes_max: int, *, must_advance: bool = F
 
 
 def hashing(connection: apsw.Connection, statement: str) -> str:
-    """A query for the hash of all rows of `statement`. It needs SQLite's extension shathree."""
+    """Wrap the SQL query `statement` in one that returns a single hash of all its rows. Running the
+    result requires SQLite's `shathree` extension."""
     from apsw.ext import query_info  # Only the comparison of replicas needs this large module.
 
     columns = query_info(connection, statement).description

@@ -1,13 +1,12 @@
-"""The file of the Raft log: its lock, its one open transaction, and its WAL.
+"""Low-level access to the SQLite file that holds the Raft log: locking, commits and checkpoints.
 
-Invariants
-- Any error of the file poisons it: `check_usable` raises from then on. After the file is opened
-  again, it has every committed transaction.
-- While a commit is being synced or a checkpoint runs, no other call may use the file;
-  `check_usable` raises `StoreInUse` then. Callers check it before they write or read.
-- The lock is held from before the file is opened until it is closed, so a second process on the
-  same data directory is refused. The connection also locks the file exclusively, which avoids a
-  shared-memory index.
+Call `check_usable` before each read or write. It raises in two cases:
+
+- A commit is being synced, or a checkpoint is running. Nothing else may use the file meanwhile.
+- An earlier operation failed. The file must then be reopened, which loses no committed data.
+
+A lock is held for as long as the file is open, so that a second process cannot use the same data
+directory. SQLite's exclusive locking mode is on too, so the WAL needs no shared memory.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -39,40 +38,40 @@ from context_node.storage.sqlite import (
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """How the log is opened."""
+    """Options for opening the SQLite database that holds the Raft log."""
 
     cache_bytes: int = 2 * 1024 * 1024
     """Size of SQLite's page cache."""
     wal_bytes_max: int = 4 * 1024 * 1024
-    """WAL size at which a checkpoint is due, in [1 MiB, 1 GiB]. Commits wait for the checkpoint, so
-    it should be short: 4 MiB took 2 to 15 ms in a measurement."""
+    """The size of the WAL that triggers a checkpoint, between 1 MiB and 1 GiB. Keep it small,
+    because commits wait while a checkpoint runs. Checkpointing 4 MiB was measured at 2 to 15 ms."""
     synchronous: Synchronous = "FULL"
-    """SQLite's durability level for the Raft log. FULL means an fsync after each commit, which the
-    node makes itself. Only a test uses other values, to show that they lose data."""
+    """How durable the Raft log's commits are, in the terms of SQLite's `PRAGMA synchronous`. With
+    FULL, every commit is fsynced. The other values can lose data, and are only for tests."""
     disk: DiskAccess = REAL_DISK
     revision: int = NEWEST
-    """The newest version of log commands that this release supports. A log from a cluster that uses
-    a newer one is not opened."""
+    """The newest version of the cluster's protocol that this release supports. The node refuses to
+    open a Raft log that was written with a newer version."""
     before_upgrade: Callable[[apsw.Connection, Mapping[str, Any]], None] = lambda _log, _meta: None
-    """A check that runs when the node opens a log with an older version of commands, before
-    anything is migrated. It gets the connection and the log's `meta` table, and may raise
-    `StorageError` to refuse the upgrade."""
+    """A hook that can veto an upgrade by raising `StorageError`. It is called when the Raft log was
+    written with an older protocol version, before anything is migrated. Its arguments are the log's
+    connection and the contents of its `meta` table."""
 
 
 LOG_OPTIONS: Final = LogOptions()
 
 
 class LogFile:
-    """An open log file with at most one open transaction."""
+    """The open SQLite database that holds the Raft log. Writes accumulate in a single transaction
+    until they are committed."""
 
     def __init__(
         self, path: str, options: LogOptions, first_commit: Callable[[apsw.Connection], None]
     ) -> None:
-        """Open or create the Raft log's SQLite file. The callback `first_commit` must commit a
-        transaction, which is then fsynced. This makes whatever was recovered after a crash durable
-        before it is used (P9).
+        """Open or create the Raft log's SQLite file.
 
-        Raises `StorageError`, also for errors that `first_commit` raises.
+        `first_commit` is called with the new connection, and must commit a transaction. Raises
+        `StorageError` if opening the file or that callback fails.
         """
         self.path = path
         self._options = options
@@ -104,6 +103,7 @@ class LogFile:
             self._check_pages()
             first_commit(self.database)
             self._wal = wal_file(self.database)
+            # This sync makes whatever was recovered after a crash durable before it is used (P9).
             if options.synchronous == "FULL":
                 _native.sync_file(self._wal)
         except (apsw.Error, OSError, StorageError) as error:
@@ -155,8 +155,8 @@ class LogFile:
             raise self.fail("commit", failure) from failure
 
     def sync(self, file: int) -> None:
-        """Finish a commit by fsyncing the WAL in the calling thread. `file` is the handle that
-        `seal` returned. Raises `StorageError`."""
+        """Make the last commit durable by fsyncing the WAL, blocking the calling thread. `file` is
+        the WAL's handle, as returned by `seal`. Raises `StorageError`."""
         if self._options.synchronous == "FULL":
             try:
                 _native.sync_file(file)
@@ -166,8 +166,8 @@ class LogFile:
 
     @property
     def wal_bytes(self) -> int:
-        """Bytes written to the WAL since the last complete checkpoint; 0 after the file has
-        failed."""
+        """The bytes written to the WAL since the last complete checkpoint, or 0 if an error has
+        made the database unusable."""
         return (
             0
             if self._poison
@@ -175,12 +175,13 @@ class LogFile:
         )
 
     def checkpoint(self) -> None:
-        """Copy the WAL to the database file and restart it. Raises `StorageError`, and `StoreInUse`
-        if there are changes that are not committed."""
+        """Run a SQLite WAL checkpoint on the Raft log. Raises `StoreInUse` if there are uncommitted
+        changes, and `StorageError` if the checkpoint fails."""
         self._run_exclusively("checkpoint", self._checkpoint_wal)
 
     def scrub(self) -> None:
-        """Check all used pages for corruption. Raises the same errors as `checkpoint`."""
+        """Check the Raft log's database for corruption. Raises `StorageError` if it is damaged, and
+        `StoreInUse` if there are uncommitted changes."""
         self.checkpoint()
         self._run_exclusively("scrub", self._check_pages)
 
@@ -212,14 +213,16 @@ class LogFile:
             ) from self._poison
 
     def fail(self, operation: str, error: BaseException) -> StorageError:
-        """Mark the file as unusable from now on (P10), and return the error to raise."""
+        """Mark the Raft log as unusable after `error`, and return a `StorageError` for the caller
+        to raise."""
         failure = storage_error(self.path, operation, error, self.database)
+        # After a failed write or sync, the disk's content is unknown, so nothing is retried (P10).
         self._poison = self._poison or failure
         return failure
 
     def close(self) -> None:
-        """Close the file and discard changes that are not committed. May be repeated. Raises
-        `StorageError`."""
+        """Close the Raft log's file, discarding uncommitted changes. Closing twice is harmless.
+        Raises `StorageError` on failure."""
         if self._busy:
             raise StoreInUse(f"{self.path} was closed while its commit or checkpoint ran")
         if self._is_closed:

@@ -1,23 +1,20 @@
-"""The Raft log of all shards of a node: one SQLite database with one row and one fsync per batch.
+"""Stores the Raft logs of all of a node's shards in one SQLite database.
 
-Invariants
-- After `commit` returns, or `synced` without an error, everything written before is on the disk,
-  and `recover` finds it after any power failure (P1, P2, P12).
-- Opening rewrites and syncs the WAL and then commits once. Recovered data is therefore durable
-  before it is used (P9), also after a failed fsync that left clean-looking pages in memory (P10).
-- A damaged batch stops the start. Nothing is skipped silently.
-- A batch is deleted only when all its entries are below the truncation point of their shard or
-  voided, and it holds no newest hard state. `truncate` writes the hard state in the same
-  transaction (P7).
+Writes from several shards are combined into a *batch*, which takes one row and one fsync. The store
+makes these guarantees, whose numbers refer to docs/internals/rules.md:
 
-Threads: all calls run on the owner's thread, the event loop, except `checkpoint`, `vacuum` and
-`close`, which a worker may run, and the sync between `seal` and `synced`. Rows are bound and
-committed on the event loop, because a worker would wait for the interpreter lock at each of them.
-Only the disk needs a thread, and that one runs no Python.
+- Once `commit` or `synced` succeeds, all earlier writes survive a power failure (P1, P2, P12).
+- Data that is recovered at startup is made durable before it is used, even if the previous run
+  ended with a failed fsync (P9, P10).
+- A batch is kept as long as any shard needs its entries, or the term and vote in it (P7).
+- A damaged batch is never skipped. It stops the node's startup with `StorageCorrupt`.
 
-Recovery reads the whole log after a start. Only records that were given up are skipped: those of a
-removed replica, of a shard's earlier data, and truncated or voided entries. Anything else that does
-not fit raises `StorageCorrupt` with the number of the batch.
+At startup, `recover` reads the whole log. It ignores only obsolete entries: those that were
+truncated, overwritten or replaced by a snapshot, and those of removed replicas.
+
+Writes and commits run on the event loop, because another thread would wait for the GIL at every
+row. Only the fsync and slow maintenance (`checkpoint`, `scrub`, `vacuum`, `close`) may run in other
+threads.
 """
 
 import math
@@ -70,10 +67,11 @@ class LogStore:
         codec: RecordCodec,
         options: LogOptions = LOG_OPTIONS,
     ) -> None:
-        """Open the Raft log at `path`, or create it with the ids in `identity_if_new`. An existing
-        log keeps its own ids, which the caller should check in `notes.identity`.
+        """Open the Raft log at `path`, or create it with the data directory and cluster ids in
+        `identity_if_new`. An existing log keeps its own ids, which the caller should check in
+        `notes.identity`.
 
-        Raises `StorageError`, also for a format that this version does not read.
+        Raises `StorageError` if the file cannot be opened or has an unsupported format.
         """
         self.path = path
         self.notes = LogNotes(path, identity_if_new, options)
@@ -115,8 +113,8 @@ class LogStore:
         return found.shards
 
     def begin_cluster(self, cluster_id: str) -> None:
-        """Set the id of the cluster that this node starts; durable with the next commit. Raises
-        `ValueError` if the store has been in a cluster before."""
+        """Record the id of a new cluster that this node is founding. It becomes durable with the
+        next commit. Raises `ValueError` if the node already belongs to a cluster."""
         self._file.check_usable()
         if self._rows or self.notes.shards is not None:
             raise ValueError("this store already belongs to a cluster")
@@ -124,7 +122,8 @@ class LogStore:
 
     def adopt_cluster(self, cluster_id: str, shards: int) -> None:
         """Durably record the id and the number of shards of the cluster that this node has joined.
-        Raises `ValueError` if the log already has replicas, and `StorageError`."""
+        Raises `ValueError` if the node already hosts replicas, and `StorageError` if the write
+        fails."""
         self._file.check_usable()
         if self._rows:
             raise ValueError("a store that holds shards cannot change its cluster")
@@ -149,11 +148,11 @@ class LogStore:
     # --- writing: bound on the event loop, made durable by `seal` and a sync --------------------
 
     def append(self, records: Sequence[ShardRecord]) -> None:
-        """Add one batch of (shard, record) to the open transaction.
+        """Append to the Raft logs of several shards, without committing yet. `records` are (shard,
+        encoded write) pairs. A shard may appear more than once, with its writes in order.
 
-        A shard may occur several times, with its records in order. Raises `ValueError`, before any
-        change, if a shard is unknown, a record is empty or its entries do not fit the log;
-        otherwise `StorageError`.
+        Raises `ValueError`, before changing anything, if a shard is unknown or a write is empty or
+        out of sequence. Raises `StorageError` if the database fails.
         """
         self._file.check_usable()
         checked = self._checked(records)
@@ -171,13 +170,12 @@ class LogStore:
                 self._release(freed)
 
     def truncate(self, shard: int, index: int, term: int, hard_state: HardState) -> None:
-        """Drop a shard's log entries up to `index`, whose term is `term`, with the next commit
-        (P7). The shard's database must already be *fsynced* up to `index`.
+        """Drop a shard's Raft log entries up to and including `index`, whose term is `term`. This
+        takes effect with the next commit. The effects of those entries must already be fsynced in
+        the shard's database.
 
-        `hard_state` is the replica's current term, vote and commit index, durable or not. It is
-        saved again, because the dropped records may hold its only copy. If the log is already
-        truncated that far, only the hard state is saved. Raises `ValueError` for an index beyond
-        the end of the log or an outdated hard state.
+        `hard_state` is the replica's current term, vote and commit index, which need not be durable
+        yet. Raises `ValueError` if it is outdated, or if `index` is beyond the end of the log.
         """
         self._file.check_usable()
         row, spans = self._row(shard), self._spans[shard]
@@ -190,13 +188,15 @@ class LogStore:
                 f"hard state {tuple(hard_state)} of shard {shard} is older than"
                 f" {tuple(row.hard_state)}"
             )
+        # If the log is already truncated this far, only the hard state is saved.
         if index <= row.truncated_index:
             index, term = row.truncated_index, row.truncated_term
         newest = self._next_batch - 1
-        # After a truncation at the end of the log, no earlier record of the shard counts. Only
-        # `since_batch` states this: the record that voided entries beyond the end may be deleted,
-        # while the voided ones stay in a batch that other shards need (P5).
+        # If the whole log is truncated, `since_batch` makes recovery ignore all earlier records of
+        # the shard. Otherwise overwritten entries could come back: they may survive in a batch that
+        # other shards need, after the record that overwrote them has been deleted (P5).
         since = newest if index == spans.last_index else row.since_batch
+        # The hard state is saved again, because the dropped records may hold its only copy (P7).
         self._write_row(
             shard, ShardRow(row.replica_id, row.generation, hard_state, index, term, since, newest)
         )
@@ -211,12 +211,12 @@ class LogStore:
         index: int,
         term: int,
     ) -> None:
-        """Point a shard's log at a new database file, for a new replica or a received snapshot. The
-        switch takes effect atomically with the next commit (P6), and discards the shard's earlier
+        """Start a shard's Raft log afresh after entry `index` of `term`, for a new replica or a
+        received snapshot. With the next commit, this atomically replaces the shard's earlier
         entries and Raft state.
 
-        `generation` is the random id in the file's name. The file must already be durable, and hold
-        everything up to entry `index` of `term`.
+        `generation` is the id in the name of the shard's new database file. That file must already
+        be synced, and contain everything up to `index` (rule P6 in docs/internals/rules.md).
         """
         self._file.check_usable()
         newest = self._next_batch - 1
@@ -228,7 +228,8 @@ class LogStore:
             self._release(before.batches())
 
     def remove(self, shard: int) -> None:
-        """Remove the replica of `shard` with the next commit. Unknown shards are ignored."""
+        """Delete a shard's entries and Raft state from the log, effective with the next commit.
+        Unknown shards are ignored."""
         self._file.check_usable()
         if self._rows.pop(shard, None) is None:
             return
@@ -236,21 +237,28 @@ class LogStore:
         self._release(self._spans.pop(shard).batches())
 
     def seal(self) -> int:
-        """Commit the open transaction without an fsync, and return a handle of the WAL file. The
-        caller must fsync it (`Worker.sync`) and call `synced` before it uses the log again. Raises
-        `StorageError`, after which the log is unusable (P10)."""
+        """Commit the pending writes without waiting for the disk, and return a handle to SQLite's
+        WAL file.
+
+        The caller must fsync that file (`Worker.sync`) and then call `synced` before using the log
+        again. Raises `StorageError` on failure, after which the log is unusable.
+        """
         self._file.check_usable()
         if self._file.has_open_transaction:
             self._delete_dead(DELETES_PER_COMMIT, DELETED_BYTES_PER_COMMIT)
         return self._file.seal()
 
     def synced(self, error: BaseException | None = None) -> None:
-        """Finish a commit after its fsync; everything written before is now durable. If the fsync
-        failed, pass its `error`. This then raises `StorageError`, and the log is unusable (P10)."""
+        """Tell the log that the fsync of its last commit has finished, so that it accepts writes
+        again.
+
+        If the fsync failed, pass its `error`. This then raises `StorageError`, and the log becomes
+        unusable.
+        """
         self._file.synced(error)
 
     def commit(self) -> None:
-        """Commit and sync in this thread. Raises `StorageError`."""
+        """Commit the pending writes and block until they are fsynced. Raises `StorageError`."""
         self._file.sync(self.seal())
 
     # --- reading ------------------------------------------------------------------------------
@@ -267,19 +275,23 @@ class LogStore:
         return self._file.wal_bytes >= self._options.wal_bytes_max
 
     def checkpoint(self) -> None:
-        """Copy the WAL to the database file and restart it. Runs between commits; a worker may run
-        it."""
+        """Run a SQLite WAL checkpoint on the Raft log. It may be called from any thread, but only
+        between commits."""
         self._file.checkpoint()
 
     def scrub(self) -> None:
-        """Check the log for corruption, and repair the node's identity file if it is damaged. Runs
-        between commits, in any thread. Raises `StorageError`."""
+        """Check the Raft log for corruption, and raise `StorageError` if there is any. Also repair
+        the separate file that backs up the node's identity, if necessary.
+
+        This may be called from any thread, but only between commits.
+        """
         self._file.scrub()
         self.notes.copy_identity()
 
     def sync_mark(self) -> None:
-        """Fsync the file that counts the log's durable commits. A worker may call this at any time.
-        Raises `StorageError`."""
+        """Fsync `log.db-mark`, a small file that counts the Raft log's commits so that lost ones
+        can be detected. This is safe to call from a worker thread at any time. Raises
+        `StorageError`."""
         try:
             self._file.mark.sync()
         except (apsw.Error, OSError) as error:
@@ -287,20 +299,21 @@ class LogStore:
 
     @property
     def is_mark_synced(self) -> bool:
-        """Whether the file that counts the log's durable commits has been fsynced since it last
-        changed."""
+        """Whether `log.db-mark` has been fsynced since it last changed. That small file counts the
+        Raft log's commits so that lost ones can be detected."""
         return self._file.mark.is_synced
 
     def vacuum(self) -> None:
-        """Wipe truncated entries from the log's files. Call this between commits, in any thread.
+        """Physically erase truncated entries from the Raft log's files, so that no deleted chat can
+        be recovered from them.
 
-        The remaining entries are rewritten in memory. So to wipe a purged context, first flush and
-        truncate every shard and commit, which leaves the log nearly empty.
+        Truncate every shard's log and commit first, because all remaining entries are kept and
+        copied through memory. This may be called from any thread, but only between commits.
         """
         self._file.vacuum(lambda: self._delete_dead(1024))
 
     def close(self) -> None:
-        """Close the files and discard changes that are not committed. May be repeated."""
+        """Close the Raft log, discarding uncommitted changes. Closing twice is harmless."""
         self._file.close()
 
     # --- helpers, in calling order ------------------------------------------------------------
@@ -354,8 +367,8 @@ class LogStore:
         self._dead.extend(batch for batch in batches if self._counts.release(batch))
 
     def _delete_dead(self, batches_max: int, bytes_max: float = math.inf) -> bool:
-        """Delete log rows that no shard needs any more, up to the given limits, in the open
-        transaction. Returns whether there were any."""
+        """Delete rows of the Raft log that no shard needs any more, without committing. Stop after
+        `batches_max` rows or about `bytes_max` bytes, and return whether anything was deleted."""
         dead: list[tuple[int]] = []
         for batch in islice(self._dead, batches_max):
             dead.append((batch,))
@@ -392,7 +405,8 @@ def unsigned(number: int) -> int:
 
 
 def read_log(database: apsw.Connection, path: str, codec: RecordCodec) -> FoundLog:
-    """Read the whole log. Raises `StorageCorrupt`, or `apsw.Error` for errors that SQLite finds."""
+    """Read the whole Raft log from disk, and return each shard's state and entries. Raises
+    `StorageCorrupt` if the log is damaged, and `apsw.Error` if SQLite fails."""
     found = FoundLog()
     for shard, replica_id, generation, term, vote, commit, *points in database.execute(_SHARDS):
         state = HardState(term, unsigned(vote), commit)
@@ -407,6 +421,8 @@ def read_log(database: apsw.Connection, path: str, codec: RecordCodec) -> FoundL
             stored += _read_batch(found.rows, number, row_bytes, codec)
         except (BatchDamaged, ValueError) as error:
             raise StorageCorrupt(path, f"recover batch {number}", error) from error
+    # This must precede the check for gaps in `_index`. Gaps among overwritten records (P5) are
+    # normal, because some of them may already be deleted.
     _mark_needed(stored, found.rows)
     _index(found, stored, path)
     needed = {record.batch for record in stored if record.needed}
@@ -419,8 +435,8 @@ def read_log(database: apsw.Connection, path: str, codec: RecordCodec) -> FoundL
 
 @dataclass(slots=True)
 class _FoundRecord:
-    """A log record of a current replica, found during recovery. `first` to `last` are its entries
-    that are still needed, or both 0 if there are none."""
+    """One shard's write to the Raft log, as read back at startup. `first` and `last` are the
+    indexes of the entries in it that are still needed, or both 0 if none are."""
 
     batch: int
     slot: int
@@ -459,12 +475,9 @@ def _read_batch(
 
 
 def _mark_needed(stored: list[_FoundRecord], rows: dict[int, ShardRow]) -> None:
-    """Mark which of the log records read at startup are still needed: those with entries that no
-    later record has overwritten (P5), and the one with each shard's newest term and vote.
-
-    Do this before checking the log for gaps. Gaps among overwritten records are normal, because
-    some of them may already be deleted.
-    """
+    """Mark, in place, which of the Raft log writes read at startup are still needed. A write is
+    needed if it has entries that were neither truncated nor overwritten, or if it has its shard's
+    newest term and vote."""
     first_valid: dict[int, int] = {}
     has_newest: set[int] = set()
     for record in reversed(stored):

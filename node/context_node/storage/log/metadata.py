@@ -1,9 +1,8 @@
-"""The facts about a node that are stored with its Raft log, such as its identity, its cluster's
-members, and how its last run ended. A change is visible at once, and durable with the log's next
-commit.
+"""The metadata about a node that is stored with its Raft log, such as its identity, its cluster's
+members, and how its last run ended. Changes become durable with the log's next commit.
 
-The file `log.db-identity` has a second copy of the identity and the members. With it, a node whose
-log is corrupt can rejoin as the same member, without replicas.
+The identity and the member list are also copied to the file `log.db-identity`. A node whose log is
+corrupt uses that copy to rejoin its cluster as the same member, but with no data.
 """
 
 import os
@@ -32,20 +31,21 @@ IDENTITY_SUFFIX = "-identity"
 
 
 class LogNotes:
-    """The facts about a node that are stored in its log database.
+    """The metadata about a node that is stored in the database of its Raft log.
 
-    - `boot`: the number of this start, from 1.
-    - `was_clean`: whether the log is new, or the last run left no purged data in any file.
-    - `shards`: the number of shards in the cluster; None for a new log.
-    - `nodes`: the last known members, packed; empty if there were none.
-    - `level`: the last known feature level. The log may need a version that understands it.
+    - `boot`: how many times the node has started, including this time.
+    - `was_clean`: whether the previous run wiped all purged data from disk. True for a new log.
+    - `shards`: the number of shards in the cluster, or None for a new log.
+    - `nodes`: the encoded list of the cluster's last known members, which may be empty.
+    - `level`: the cluster's last known protocol version. Releases without it cannot open the log.
     - `is_removed`: whether the cluster has removed this node.
     - `starts`: the start times since the last clean shutdown, in Unix milliseconds.
     """
 
     def __init__(self, path: str, identity_if_new: LogIdentity, options: LogOptions) -> None:
-        """Open the log file and read the metadata. Raises `StorageError`, also for a log of
-        another release."""
+        """Open the Raft log's file and read the node's metadata. A missing file is created with
+        `identity_if_new`. Raises `StorageError` if the file cannot be opened or comes from an
+        incompatible release."""
         self._disk, self._options = options.disk, options
         self.file = LogFile(
             path, options, lambda database: self._read(database, path, identity_if_new)
@@ -68,8 +68,8 @@ class LogNotes:
         self.shards = count
 
     def note_nodes(self, nodes: bytes) -> None:
-        """Save the encoded list of the cluster's members, in the log and in the node's identity
-        file."""
+        """Save the encoded list of the cluster's members. It is stored with the Raft log, and also
+        in a separate file in case the log becomes corrupt."""
         self._note("nodes", nodes)
         self.nodes = nodes
         self.copy_identity()
@@ -85,8 +85,8 @@ class LogNotes:
                 raise self.file.fail("copy the identity", error) from error
 
     def note_level(self, level: int) -> None:
-        """Save the cluster's feature level, the newest version of log commands that may be used. A
-        release that is too old for it refuses to open this log."""
+        """Save the protocol version (feature level) that the cluster now uses. From then on,
+        releases that do not support this version refuse to open the Raft log."""
         self._note("level", level)
         self.level = level
 
@@ -101,18 +101,20 @@ class LogNotes:
         self._note("scrubbed", 1)
 
     def note_start(self, at_ms: int) -> None:
-        """Record that the node has started serving. The run counts as a crash unless
-        `forget_starts` follows."""
+        """Record the time at which the node started serving, to detect crash loops. A clean
+        shutdown clears these times, so any that remain from earlier runs indicate crashes."""
         self.starts = (*self.starts[1 - STARTS_MAX :], at_ms)
         self._note("starts", " ".join(map(str, self.starts)))
 
     def forget_starts(self) -> None:
-        """Clear the recorded starts at a clean shutdown, so that they do not count as crashes."""
+        """Clear the list of the node's recent start times. Call this at a clean shutdown, because
+        any start that stays in the list is later counted as a crash."""
         self.starts = ()
         self._note("starts", "")
 
     def crashes_since(self, at_ms: int) -> int:
-        """Count the earlier runs that began at `at_ms` or later and crashed."""
+        """Return how many of this node's earlier runs ended in a crash, counting those that started
+        at or after `at_ms`."""
         return sum(start >= at_ms for start in self.starts[:-1])
 
     def commit(self) -> None:
@@ -140,16 +142,16 @@ class MemberIdentity(msgspec.Struct, frozen=True):
 
 
 def read_identity(log_path: str, disk: DiskAccess) -> MemberIdentity | None:
-    """Read the identity file next to the log; None if it is missing or damaged. Raises
-    `OSError`."""
+    """Read the backup copy of the node's cluster identity, which is kept in a file next to the Raft
+    log. Return None if it is missing or damaged. Raises `OSError`."""
     path = log_path + IDENTITY_SUFFIX
     content = without_checksum(disk.read_at(path, 0, size)) if (size := disk.size(path)) else None
     return msgspec.msgpack.decode(content, type=MemberIdentity) if content else None
 
 
 def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> None:
-    """Replace the identity file next to the log atomically and durably, if it differs. Raises
-    `OSError`."""
+    """Atomically and durably save a backup copy of the node's cluster identity, in a file next to
+    the Raft log. Do nothing if the copy is up to date. Raises `OSError`."""
     if read_identity(log_path, disk) == member:
         return
     partial = f"{log_path}{IDENTITY_SUFFIX}.partial"
@@ -164,11 +166,11 @@ def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> N
 def _first_commit(
     database: apsw.Connection, path: str, identity_if_new: LogIdentity, options: LogOptions
 ) -> dict[str, Any]:
-    """Run the first transaction after the Raft log is opened: create or migrate its tables, and
-    count this start. Its fsync also makes data that was recovered after a crash durable (P9).
+    """Prepare a newly opened Raft log in one transaction: create or migrate its tables, and
+    increment the node's boot counter.
 
-    Returns the node's metadata, including how the last run ended. Raises `OtherVersion` if this
-    release cannot use the log.
+    Return the node's stored metadata. Raises `OtherVersion` if the log comes from an incompatible
+    release.
     """
     database.execute("BEGIN IMMEDIATE")
     if database.execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:

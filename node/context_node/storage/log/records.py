@@ -1,19 +1,17 @@
 """The format of the Raft log on disk, and its index in memory.
 
-A *record* has one shard's new entries, its term and vote, or both. A *batch* is one database row
-with the records of several shards. Its layout, little-endian: crc32 (u32), format (u8), count
-(u16); then for each record shard (u32), replica id (u64), length (u32) and the record's bytes. The
-checksum covers the rest of the row and the batch's number, so that a row under a wrong number is
-detected.
+A *record* is one shard's write to the log: new entries, its term and vote, or both. A *batch* is
+one database row with the records of several shards. Its layout is little-endian:
 
-Invariant: `unpack_batch(n, pack_batch(n, records)) == records`. Any other bytes raise
-`BatchDamaged`.
+    header:       crc32 (u32), format (u8), number of records (u16)
+    each record:  shard (u32), replica id (u64), length (u32), data
 
-The index says which batch holds which entries of which shard. Its invariants:
-- A shard's records are in the order of their batches, and their entries ascend without gaps.
-- A batch may be deleted exactly when none of its records is needed.
-- A record takes about 25 bytes and a batch 2 bytes, so a hundred thousand small batches take a few
-  MiB.
+The checksum covers the rest of the row and also the batch's number, so that a misplaced row is
+detected. Decoding returns exactly the records that were written, or raises `BatchDamaged`.
+
+The index tracks which batches hold each shard's entries, in order and without gaps. A batch can be
+deleted once no shard needs it. The index takes about 25 bytes per record and 2 per batch, or a few
+MiB for a hundred thousand small batches.
 """
 
 import struct
@@ -34,7 +32,8 @@ from context_node.raft import (
 )
 
 ShardRecord = tuple[int, bytes]
-"""(shard, packed Raft record) to append to the log. It is a plain tuple for speed."""
+"""One write to append to the Raft log: (shard number, encoded entries and Raft state). It is a
+plain tuple for speed."""
 
 SCHEMA = """
 CREATE TABLE meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
@@ -48,8 +47,8 @@ CREATE TABLE shards(
 
 FORMAT = 1
 RECORDS_MAX = 0x7FFF
-"""Maximum number of Raft records in one row of the log. The in-memory index has 15 bits for a
-record's position in its row."""
+"""The maximum number of Raft log writes that can be combined into one database row. The limit
+exists because a write's position in its row is kept in 15 bits."""
 
 _HEADER = struct.Struct("<IBH")
 _RECORD = struct.Struct("<IQI")
@@ -76,8 +75,9 @@ class LogIdentity:
 
 @dataclass(frozen=True, slots=True)
 class RecordCodec:
-    """Functions that read a log record's range of entries, and its Raft hard state if it has
-    one."""
+    """The functions with which the log store inspects an encoded write to the Raft log. `bounds`
+    returns the range of its entries. `hard_state` returns its term, vote and commit index, or None
+    if it has none."""
 
     bounds: Callable[[bytes], RecordBounds]
     hard_state: Callable[[bytes], HardState | None]
@@ -86,7 +86,8 @@ class RecordCodec:
 RAFT_RECORDS = RecordCodec(
     bounds=record_bounds, hard_state=lambda record: unpack_log_record(record).hard_state
 )
-"""The codec for real Raft records. Tests of the log store use simpler records."""
+"""The functions that decode writes to the Raft log in production. Tests of the log store substitute
+a simpler encoding."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,35 +97,35 @@ class RecoveredShard:
 
     replica_id: int
     generation: str
-    """The random id in the file name of the replica's state database."""
+    """The random id in the name of the replica's database file, `state/SHARD-GENERATION.db`."""
     hard_state: HardState
-    """The replica's newest term, vote and commit index. They take precedence over any copies inside
-    `records`."""
+    """The replica's newest term, vote and commit index. Use these rather than the possibly older
+    values in the recovered log writes (`records`)."""
     truncated_index: int
     truncated_term: int
-    """Index and term of the newest entry that was truncated."""
+    """The term of entry `truncated_index`, the last entry that was dropped from the start of the
+    Raft log."""
     records: list[bytes]
-    """The replica's encoded log writes, oldest first. The first may include entries that are
-    already truncated. Where two overlap, the later one replaces all entries from its first index
-    on."""
+    """The replica's encoded writes to the Raft log, to be replayed in this order. A write that
+    starts at index i replaces all earlier entries from i on. The first write may include entries
+    that have already been truncated."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardRow:
-    """What the Raft log stores about a shard besides its entries: the replica's id and database
-    file, how far its log is truncated, and its term and vote at that time (P7).
-
-    The log's entries are written in numbered batches. At startup, the shard's records in batches up
-    to `since_batch` are ignored as obsolete, and so are its terms and votes in batches up to
-    `flushed_batch`.
-    """
+    """A row of the Raft log's `shards` table. It names a shard's replica and database file, and
+    says how far its log is truncated. It also keeps the term and vote from the time of that
+    truncation."""
 
     replica_id: int
     generation: str
     hard_state: HardState
     truncated_index: int
     truncated_term: int
+    # Recovery ignores all of the shard's records in batches up to this number.
     since_batch: int
+    # Recovery ignores the shard's terms and votes in batches up to this number, because
+    # `hard_state` supersedes them (P7).
     flushed_batch: int
 
 
@@ -133,8 +134,8 @@ class BatchDamaged(ValueError):
 
 
 def pack_batch(number: int, records: Sequence[Record]) -> bytes:
-    """Encode Raft records as one row of the log, with a checksum that also covers the row's
-    `number`. Raises `ValueError` for no records or more than `RECORDS_MAX`."""
+    """Encode several writes to the Raft log as one checksummed database row, whose row number is
+    `number`. Raises `ValueError` if `records` is empty or longer than `RECORDS_MAX`."""
     if not 0 < len(records) <= RECORDS_MAX:
         raise ValueError(f"a batch holds 1 to {RECORDS_MAX} records, not {len(records)}")
     pieces = [b""]
@@ -147,7 +148,8 @@ def pack_batch(number: int, records: Sequence[Record]) -> bytes:
 
 
 def unpack_batch(number: int, row: bytes) -> list[Record]:
-    """Return the records of batch `number` in their original order. Raises `BatchDamaged`."""
+    """Decode a database row of the Raft log into the writes that it holds, in order. `number` is
+    the row's number, which its checksum covers. Raises `BatchDamaged` if the row is corrupt."""
     if len(row) < _HEADER.size:
         raise BatchDamaged(f"batch {number} has only {len(row)} bytes, fewer than its header")
     checksum, version, count = _HEADER.unpack_from(row)
@@ -170,10 +172,10 @@ def unpack_batch(number: int, row: bytes) -> list[Record]:
 
 
 def check_follows(last_index: int, bounds: RecordBounds) -> int:
-    """Check that a new record can follow a Raft log that ends at `last_index`, and return the log's
-    new last index. `bounds` has the indexes of the record's first and last entries.
+    """Check that a write can be appended to a Raft log that ends at `last_index`, and return the
+    log's new last index. `bounds` has the indexes of the write's first and last entries.
 
-    Raises `ValueError` if the record is empty or would leave a gap.
+    Raises `ValueError` if the write is empty or would leave a gap.
     """
     first, last, has_hard_state = bounds
     if not last:
@@ -186,8 +188,8 @@ def check_follows(last_index: int, bounds: RecordBounds) -> int:
 
 
 class BatchCounts:
-    """Reference counts for the rows (batches) of the Raft log. A row holds records of several
-    shards, and can be deleted once none of them is needed."""
+    """Reference counts for the database rows (batches) of the Raft log. Each row holds writes from
+    several shards, and can be deleted only when none of those writes is needed any more."""
 
     def __init__(self) -> None:
         self._base = 0
@@ -215,21 +217,24 @@ class BatchCounts:
         return True
 
     def _forget_released(self) -> None:
-        """Free the reference counts of the oldest log rows that are no longer needed. This copies
-        the array, so it waits until there are many."""
+        """Free memory by dropping the leading zeros from the array of reference counts."""
         end = self._base + len(self._counts)
         while self._oldest < end and self._counts[self._oldest - self._base] == 0:
             self._oldest += 1
         released = self._oldest - self._base
+        # Deleting from the front copies the array, so wait until more than half is unused.
         if released > _COMPACT_AFTER and released * 2 > len(self._counts):
             del self._counts[:released]
             self._base = self._oldest
 
 
 class ShardSpans:
-    """An in-memory index of the rows (batches) of the shared Raft log that hold one shard's
-    records. Methods that drop records return the numbers of their rows, oldest first, so that
-    unused rows can be deleted."""
+    """An in-memory index of where one shard's writes are stored in the Raft log that all shards
+    share.
+
+    Methods that discard writes return the numbers of the database rows that held them, oldest
+    first, so that the caller can delete unused rows.
+    """
 
     def __init__(self, last_index: int) -> None:
         self.last_index = last_index
@@ -242,13 +247,14 @@ class ShardSpans:
         return len(self._locations) - self._start
 
     def append(self, batch: int, slot: int, bounds: RecordBounds) -> Sequence[int]:
-        """Index a new Raft record, stored at position `slot` of the log row `batch`. Validate
-        `bounds` with `check_follows` first.
+        """Record that a new write to the shard's Raft log is stored at position `slot` of the
+        database row `batch`. `bounds` is its range of entries, which must have passed
+        `check_follows`.
 
-        The record replaces all earlier entries from its first index on (P5). Returns the row
-        numbers of the records that this makes obsolete.
+        If it overwrites earlier writes, return the numbers of the rows that held them.
         """
         first, last, has_hard_state = bounds
+        # A record replaces all earlier entries from its first index on (P5).
         freed = self._cut_from(first) if last and first <= self.last_index else NOTHING
         if last:
             self.last_index = last
@@ -258,9 +264,11 @@ class ShardSpans:
         return freed
 
     def truncate(self, index: int) -> list[int]:
-        """Drop the shard's oldest log records, until one has entries after `index`. Returns the
-        numbers of the log rows that held them. The caller must save the term and vote
-        separately."""
+        """Forget the shard's oldest writes to the Raft log, up to entry `index`, and return the
+        numbers of the database rows that held them.
+
+        Those writes may include the latest term and vote, so the caller must save these elsewhere.
+        """
         freed: list[int] = []
         start, end = self._start, len(self._locations)
         while start < end and self._lasts[start] <= index:
@@ -276,21 +284,20 @@ class ShardSpans:
         return freed
 
     def batches(self) -> list[int]:
-        """Return the number of the log row of each record that the shard still needs, oldest first.
-        A row appears once for each such record."""
+        """Return the numbers of the Raft log's database rows that this shard still needs, oldest
+        first. A row that holds several of the shard's writes is listed once for each."""
         return [location >> 16 for location in self._locations[self._start :]]
 
     def with_entries(self) -> Iterator[tuple[int, int]]:
-        """Yield (log row number, position in the row) for each of the shard's records that still
-        has needed entries, oldest first."""
+        """Yield where the shard's current Raft log entries are stored, oldest first, as (database
+        row number, position in the row)."""
         for at in range(self._start, len(self._locations)):
             if self._lasts[at]:
                 yield self._locations[at] >> 16, (self._locations[at] & 0xFFFF) >> 1
 
     def _cut_from(self, first: int) -> list[int]:
-        """Discard the shard's log entries from index `first` on, because a new leader overwrites
-        them. Returns the row numbers of the records that are dropped. A record that also holds a
-        term and vote is kept."""
+        """Forget the shard's Raft log entries from index `first` on, because a new leader is
+        overwriting them. Return the database row number of each write that is no longer needed."""
         freed: list[int] = []
         kept: list[tuple[int, int, int]] = []
         while len(self) and (self._lasts[-1] >= first or not self._lasts[-1]):
@@ -298,6 +305,7 @@ class ShardSpans:
             if high and low < first:
                 kept.append((location, low, first - 1))
                 break
+            # The record also holds a term and vote, so it is kept without its entries.
             if location & 1:
                 kept.append((location, 0, 0))
             else:
@@ -315,7 +323,8 @@ def _checksum(number: int, body: bytes | memoryview) -> int:
 
 
 def read_entries(replica: RecoveredShard) -> list[LoggedEntry]:
-    """Decode a replica's log entries, committed or not, up to the first damaged record."""
+    """Decode a replica's Raft log entries, whether committed or not. If some are corrupt, return
+    only those before the damage."""
     entries: list[LoggedEntry] = []
     with suppress(CorruptRecord):
         for record in replica.records:
