@@ -1,10 +1,10 @@
 """Reads a context's messages from wherever they are: memory, the node's database or the archive.
 
-Old messages may be trimmed, which means removed from the nodes after they were archived. All
-messages up to the last trimmed seq are read from the archive. Reads of newer messages never wait
-for it.
+Once old messages are in the Postgres archive, they may be removed from the nodes' disks. The code
+calls such messages *trimmed* or *cold*. Only reads of these messages depend on the archive.
 
-Changes to a message's metadata are stored separately, and `with_patches` applies them.
+Edits to a message's metadata are stored separately from the message, and `with_patches` applies
+them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,7 +29,7 @@ from context_windows.messages.parts import encode_json
 from context_windows.window.ranges import Range
 
 ROWS_PER_READ = 100
-"""Maximum number of messages in one read from the archive, which ends early if they are large."""
+"""The maximum number of messages to request from the archive at a time."""
 
 
 HIDDEN = b',"hidden":true}'
@@ -47,12 +47,14 @@ class Cold(Protocol):
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read messages [first, last], starting with `last` if `descending`. May stop early if they
-        are large, but returns at least one. Raises `ArchiveUnavailable`."""
+        """Read the messages with seqs `first` to `last` inclusive from the archive, newest first if
+        `descending`. If the messages are large, only some are returned, but always at least one.
+        Raises `ArchiveUnavailable` on failure."""
         ...
 
     def forget(self, context_id: str) -> None:
-        """Drop cached messages of a purged context."""
+        """Drop a context's messages from the cache, after the context has been permanently
+        erased."""
         ...
 
     async def close(self) -> None:
@@ -76,11 +78,11 @@ class HistoryReader:
         bytes_max: int,
         descending: bool = False,
     ) -> list[BodyRow]:
-        """Return the messages in the ascending seq `ranges` as (seq, JSON), newest first if
-        `descending`. Stops after the message with which their size reaches `bytes_max`.
+        """Read the messages whose seqs are in `ranges`, and return them as `(seq, JSON)` pairs,
+        newest first if `descending`. `ranges` must be in ascending order.
 
-        If the context is purged during the read, returns the messages read so far, without an
-        error.
+        Reading stops once the total size reaches `bytes_max`, so the last message may exceed that
+        limit. It also stops, without an error, if the context is erased in the meantime.
         """
         rows: list[BodyRow] = []
         for first, last in reversed(ranges) if descending else ranges:
@@ -168,7 +170,8 @@ class HistoryReader:
 
 
 def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterable[BodyRow]:
-    """Apply later metadata changes to stored messages, and mark the hidden ones."""
+    """Bring stored messages up to date for a response. Applies any metadata edits made since they
+    were appended, and adds `"hidden": true` to those that are hidden from the model."""
     if context.meta.rows.patched_revision:
         rows = _with_patches(replica, context, rows)
     if (hidden := Branch(spans(context.meta.hidden()))).ranges:

@@ -1,11 +1,11 @@
-"""A node's in-memory state of the answers that are being streamed.
+"""Tracks, in a node's memory, the answers that apps are currently streaming.
 
-A draft is the part of an answer that was saved so far; every replica knows it. A lease is the app's
-claim that it is still writing; only the shard's leader knows it. A new leader gives each draft a
-fresh lease, as etcd does after an election.
+A *draft* is an unfinished answer, as far as it has been saved. Every replica knows the drafts. A
+*lease* shows that the app is still writing, and expires unless the app renews it. Only the shard's
+leader knows the leases, so a new leader gives each draft a fresh one, as etcd does.
 
-Time is counted in ticks of one second, not read from a clock. So a node that was paused does not
-expire the leases whose renewals are waiting in its sockets.
+Timeouts count one-second ticks instead of reading a clock. Otherwise, a node that was paused would
+expire leases before it had read the renewals waiting in its sockets.
 """
 
 import asyncio
@@ -37,37 +37,40 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 node stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
-"""After this many seconds without a save, a streaming answer counts as abandoned. This applies to
-apps that do not renew a lease to show that they are alive, such as clients of release 0.2."""
+"""The number of seconds without a save after which a streaming answer counts as abandoned. It
+applies to apps that send no heartbeats while they stream, such as clients of release 0.2."""
 
 
 @dataclass(slots=True)
 class Lease:
-    """An app's claim that it is still writing an answer. It expires unless it is renewed."""
+    """An app's temporary right to stream an answer into a chat. The app must keep renewing it, or
+    the node assumes that the app has died and ends the answer."""
 
     status: LeaseStatus = "held"
-    """`held` while the app may write its answer, `stopped` once it is told to stop, and `lost`
-    after a release or expiry. A lost lease is kept for `LEASE_S`, so that a late renewal cannot
-    revive it."""
+    """Whether the app may go on streaming its answer: `held` if it may, `stopped` if it has been
+    told to stop, and `lost` if it has finished or timed out."""
     idle_ticks: int = 0
     seq: int = 0
-    """The seq of the question that is being answered, or of the answer's newest message once one is
-    saved."""
+    """The seq of the question that the app is answering. Once the app has saved some of its answer,
+    this is the seq of the answer's newest message instead."""
     waiting: set[str] = field(default_factory=set)
-    """The lease ids of other workers that asked to answer the same question, and were refused."""
+    """Only one of an app's workers may answer a question at a time. These are the ids sent by the
+    other workers, which asked to answer it too and were refused."""
     stopped_waiting: set[str] = field(default_factory=set)
-    """The lease ids of the workers that were waiting to take over when the user stopped this
-    answer. These workers must not start the answer again."""
+    """The ids of an app's standby workers that were waiting to take over this answer when the user
+    pressed stop. They are remembered so that none of them restarts the answer."""
     is_revoked: bool = False
     """Whether the answer is no longer wanted, for example because its question was edited or
     purged."""
 
     def stop(self) -> None:
-        """Mark the lease as stopped, which tells the app to end its answer."""
+        """Record that the app must stop streaming its answer. The app learns this from the response
+        to its heartbeat."""
         self.status, self.stopped_waiting = "stopped", set(self.waiting)
 
     def revoke(self) -> None:
-        """Tell the app to end its answer, and refuse any further messages under this lease."""
+        """Tell the app to stop streaming an answer that is no longer wanted, and refuse any new
+        messages that it appends for that answer."""
         if self.status != "lost":
             self.stop()
             self.is_revoked = True
@@ -78,40 +81,43 @@ class Draft:
     """A streaming answer that has been saved, but is not finished."""
 
     lease_id: str
-    """The id of the lease under which the answer is written; empty if there is none."""
+    """The id under which the app sends heartbeats (lease renewals) while it streams this answer.
+    Empty if the app sends none."""
     size_bytes: int = 0
     piece: Piece | None = None
     may_store_piece: bool = False
-    """Whether the app allows the node to save `piece`, the text streamed since the last save, if
-    the app fails to finish the answer."""
+    """Whether the app permits the node to save the answer's latest streamed text if the app
+    crashes. If not, only the text that the app has saved itself is kept."""
     watched_ticks: int = 0
-    """The seconds left until the leader assumes that nobody on another node is watching this
-    answer. Each poll from another node restarts the countdown."""
+    """For how many more seconds this streaming answer counts as watched by a client of another
+    node. The countdown restarts whenever such a node polls the leader for new text."""
 
 
 class LiveContext:
-    """The answers in progress of one context."""
+    """Tracks the answers that are currently streaming into one context, and who is writing them."""
 
     def __init__(self, replica: Replica, context_id: str) -> None:
         self.replica, self.id = replica, context_id
         self.drafts: dict[int, Draft] = {}
         """The unfinished answers, keyed by seq."""
         self.leases: dict[str, Lease] = {}
-        """The leases of the apps that are writing answers, keyed by lease id."""
+        """Tracks whether each app that is streaming an answer into this context is still alive.
+        Keyed by the lease id that the app sends with its heartbeats."""
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property
     def subscriptions(self) -> list[Any]:
-        """The streams that follow the context on this node."""
+        """The event streams through which this node's clients are watching the context."""
         return self.replica.followed.get(self.id, [])
 
     def seqs_of(self, lease_id: str) -> list[int]:
-        """Return the seqs of the unfinished answers that are written under this lease."""
+        """Return the seqs of the unfinished answers that one writer, identified by `lease_id`, is
+        streaming."""
         return [seq for seq, draft in self.drafts.items() if draft.lease_id == lease_id]
 
     def view(self, lease_id: str) -> LeaseView:
-        """Return a lease's status for its holder, including whether anyone is watching the
-        answer."""
+        """Build the response to the heartbeat of an app that is streaming an answer. It says
+        whether the app may continue, and whether anyone is watching the answer."""
         # A node forgets its leases when it stops leading. The holder then asks the next leader.
         status = self.leases.get(lease_id, Lease()).status
         seq = max(self.seqs_of(lease_id), default=0)
@@ -119,21 +125,23 @@ class LiveContext:
         return LeaseView(status, is_followed, seq)
 
     def lease_drafts(self) -> None:
-        """Give each unfinished answer a lease if it has none, as after a change of leader. The
-        answer then expires unless its app renews that lease."""
+        """Start a heartbeat timeout (a lease) for each unfinished answer that has none, as after a
+        change of leader. An answer whose app has died is then ended when its timeout expires."""
         for seq, draft in self.drafts.items():
             if draft.lease_id not in self.leases:
                 self.leases[draft.lease_id] = Lease(seq=seq)
 
     def show(self, piece: Piece) -> None:
-        """Publish an answer's unsaved text to its subscribers, on this node and on others."""
+        """Send a streaming answer's newest, unsaved text to the clients that are watching the chat,
+        on any node."""
         self.drafts[piece.seq].piece = piece
         for subscription in self.subscriptions:
             subscription.notify_piece(piece.seq)
         self.notify()
 
     async def wait_until(self, condition: Callable[[], bool], timeout_s: float) -> None:
-        """Return when `condition` holds after a `notify`, or after the timeout."""
+        """Wait until `condition()` is true, or return silently after `timeout_s`. The condition is
+        checked at once, and then on each call to `notify`."""
         if condition() or not timeout_s:
             return
         self._waiters[done := asyncio.Event()] = condition
@@ -145,17 +153,18 @@ class LiveContext:
             del self._waiters[done]
 
     def notify(self) -> None:
-        """Wake the tasks in `wait_until` whose condition now holds. Call this after every
-        change."""
+        """Wake the tasks that are waiting for a change in this context's streaming answers, if
+        their condition now holds. Call this after every such change."""
         for done, condition in self._waiters.items():
             if condition():
                 done.set()
 
     def tick(self, *, has_leases: bool) -> list[str]:
-        """Age the context's leases by one second, and return the ids of those that have expired.
+        """Advance the heartbeat timeouts (leases) of the context's streaming answers by one second,
+        and return the ids of the leases that have expired.
 
-        Pass `has_leases=False` while apps may be unable to renew, such as right after an election.
-        The longer timeout `UNLEASED_TICKS` then applies.
+        Pass `has_leases=False` while apps may be unable to send heartbeats, such as right after an
+        election. The longer timeout `UNLEASED_TICKS` then applies.
         """
         for draft in self.drafts.values():
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
@@ -168,6 +177,7 @@ class LiveContext:
             lease.idle_ticks += 1
             if lease.idle_ticks <= (LEASE_S if has_leases and lease_id else UNLEASED_TICKS):
                 continue
+            # A lost lease is kept for `LEASE_S`, so that a late renewal cannot revive it.
             if lease.status == "lost" and not self.seqs_of(lease_id):
                 del self.leases[lease_id]
             else:
@@ -177,7 +187,8 @@ class LiveContext:
 
 
 class _Marks(msgspec.Struct):
-    """Only the metadata of a stored message, which avoids the cost of decoding its parts."""
+    """A schema for decoding only the metadata of a stored message, which is faster than decoding
+    all of it."""
 
     metadata: dict[str, Any]
 
@@ -188,16 +199,16 @@ _ENDINGS = get_args(Ending)
 
 
 class LiveAnswers:
-    """Tracks the unfinished answers and their leases for all contexts on this node."""
+    """Tracks the answers that are currently streaming, for all contexts on this node."""
 
     def __init__(self) -> None:
         self.contexts: dict[str, LiveContext] = {}
         self.endings = Counter[str](dict.fromkeys(_ENDINGS, 0))
-        """How many answers have ended in each way, such as `stopped`, in the shards that this node
-        led."""
+        """Counts streamed answers by how they ended, such as `stopped` or `abandoned`. Only the
+        shard's leader counts an answer."""
         self.needs_relay = asyncio.Event()
-        """Set when this node may have to start fetching an answer's unsaved text from the shard's
-        leader."""
+        """Wakes the background task that fetches streaming text from the shards' leaders. It is set
+        when a client of this node is watching an answer in a shard that another node leads."""
 
     def count_led(self) -> int:
         """Count the unfinished answers in the shards that this node leads."""
@@ -212,9 +223,9 @@ class LiveAnswers:
         return live
 
     def check_writer(self, context: Context | None, lease_id: str) -> None:
-        """Raise `VersionConflict` if an app appends to a stopped answer after the user has moved
-        on, for example by editing the question. The append would switch the chat back to the old
-        branch."""
+        """Reject a late append from an app whose answer was stopped, if the user has since moved
+        on, for example by editing the question. Accepting it would switch the chat back to the old
+        question. Raises `VersionConflict`."""
         if context is None or context.meta.status != ACTIVE:
             return
         live = self.contexts.get(context.id)
@@ -230,34 +241,39 @@ class LiveAnswers:
             )
 
     def piece(self, context_id: str, seq: int) -> Piece | None:
-        """Return the unsaved text of a streaming message, if there is any."""
+        """Return the text that the streaming message `seq` has gained since it was last saved, or
+        None."""
         live = self.contexts.get(context_id)
         return live.drafts[seq].piece if live is not None and seq in live.drafts else None
 
     def discover(self, replica: Replica, context: Context, read: Iterable[BodyRow] = ()) -> None:
-        """Start tracking unfinished answers that this process did not see being saved, as after a
-        restart. Otherwise they would never time out, and their readers would wait for ever.
+        """Start tracking a context's unfinished answers that this process does not know of yet, as
+        after a restart. Otherwise they would never time out, and clients would wait for them
+        forever.
 
-        A context lists its own streaming messages, but not those that a fork or an import has
-        copied into it. To find these too, pass any messages that were just read as `read`.
+        `read` holds any messages that the caller has just read. They are checked for unfinished
+        answers too.
         """
         if context.meta.status != ACTIVE:
             return
         opened = [context.recent_row(each.seq)[:2] for each in context.meta.opened]
+        # The context lists its own streaming messages, but not those that a fork or an import has
+        # copied into it.
         copied = [row for row in read if _UNFINISHED in row[1] and _LEASED in row[1]]
         for seq, body in opened + copied:
             if seq not in self.of(replica, context.id).drafts:
                 self._note_message(replica, context.id, seq, body)
 
     def note_follower(self, replica: Replica, context: Context) -> None:
-        """Record that an event stream on this node has subscribed to a context."""
+        """Record that a client has begun watching a context through this node, so that it gets the
+        text of any answers that are streaming."""
         self.discover(replica, context)
         if (live := self.contexts.get(context.id)) is not None:
             self._note_change(live)
 
     def note(self, replica: Replica, event: Event) -> None:
-        """Update the tracked answers after a change to a context, such as a saved or an erased
-        message. Call this before subscribers get the `event`."""
+        """Update the node's list of streaming answers after a change to a context, such as a saved
+        or erased message. Call this before `event` is sent to clients."""
         if event.kind == "message":
             context = replica.machine.contexts[event.context_id]
             # Only the first body can replace an existing message. The others are the newest in the

@@ -1,4 +1,5 @@
-"""Finds contexts and messages, and describes a context and its model as responses show them."""
+"""Helpers that look up a context or a message on this node, and that build the description of a
+context for API responses."""
 
 import asyncio
 from collections.abc import Callable
@@ -42,8 +43,8 @@ from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 LOCAL_WAIT_S = 2.0
-"""How long a read that asks for a minimum version of a context waits for this node's replica to
-catch up."""
+"""A client may ask to read at least a certain version of a context. This is how long such a read
+waits for this node's replica to reach that version."""
 
 NOT_REFILLED = (
     "The window may lack older messages that its present settings would keep. They return with the"
@@ -58,11 +59,13 @@ token budget."""
 async def find_context(
     shards: ShardDirectory, context_id: str, local: int | None = None
 ) -> tuple[Replica, Context]:
-    """Look up a context, and return it with this node's replica of its shard.
+    """Look up a context, and return `(this node's replica of its shard, context)`.
 
-    By default, the context reflects every acknowledged write (H5). If `local` is given, it may be
-    out of date, but has at least that version. Raises `ContextNotFound`, and `Unavailable` if the
-    replica cannot catch up.
+    By default the read is linearizable (promise H5 in docs/promises.md). To allow a stale read,
+    pass the lowest acceptable version of the context as `local`.
+
+    Raises `ContextNotFound` if there is no such context, and `Unavailable` if the replica cannot
+    catch up.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -100,8 +103,8 @@ async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Rep
 
 
 def window_bytes(context: Context | None, token_budget: int = 0) -> int:
-    """Estimate the memory needed for a context's whole window: the current one, or one rebuilt from
-    the history for `token_budget`, whichever is larger."""
+    """Estimate how many bytes of memory it takes to work on a context's whole window. If the window
+    is about to be rebuilt for a larger budget, pass that as `token_budget`."""
     if context is None:
         return 0
     meta, window = context.meta, context.window
@@ -112,7 +115,8 @@ def window_bytes(context: Context | None, token_budget: int = 0) -> int:
 
 
 def require_context(replica: Replica, context_id: str) -> Context:
-    """The context as this replica has it now. Raises `ContextNotFound`."""
+    """Return a context from the replica's current state, without checking that the replica is up to
+    date. Raises `ContextNotFound` if it is not there."""
     context = replica.context(context_id)
     if context is None:
         raise not_found(context_id)
@@ -120,7 +124,8 @@ def require_context(replica: Replica, context_id: str) -> Context:
 
 
 async def pause(replica: Replica) -> None:
-    """Let other requests run. Raises `Unavailable` if the replica has stopped since."""
+    """Yield to the event loop during long work, so that other requests can run. Raises
+    `Unavailable` if the replica has stopped in the meantime."""
     await next_slice()
     if replica.failure is not None:
         raise Unavailable(replica.failure, retry_after_s=1)
@@ -134,14 +139,17 @@ def same_context(replica: Replica, context: Context) -> Context | None:
 
 
 async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
-    """This node's replica of a shard, with all acknowledged writes in its database."""
+    """Return this node's replica of a shard, after waiting until all acknowledged writes have
+    reached its SQLite database."""
     replica = await shards.current(shard)
     await replica.flusher.stored()
     return replica
 
 
 def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:
-    """Resolve a message's id or seq to its seq, on any branch. Raises `MessageNotFound`."""
+    """Return the seq of the message that `name` identifies by id or by seq. Raises
+    `MessageNotFound` if there is none. Pass `lowest=0` to also accept 0, which means "before the
+    first message"."""
     if isinstance(name, int):
         check_seq(context.meta, name, lowest)
         return name
@@ -152,8 +160,8 @@ def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: i
 
 
 def find_view(replica: Replica, context_id: str, *, has_preamble: bool = False) -> ContextView:
-    """Describe a context for the response to a write. Raises `ContextNotFound` if it was purged
-    since."""
+    """Look up a context, and return its description for an API response. With `has_preamble`,
+    include its instructions and tools. Raises `ContextNotFound` if it no longer exists."""
     return describe_context(
         replica, require_context(replica, context_id), has_preamble=has_preamble
     )
@@ -191,8 +199,8 @@ def _own_settings(config: Config, policies: dict[str, Policy]) -> dict[str, Any]
 def context_view(
     context_id: str, meta: ContextMeta, state: ShardState, own: Preamble = NO_PREAMBLE
 ) -> ContextView:
-    """Build the API's description of a context from its record alone, without loading its
-    window."""
+    """Build the API's description of a context from its stored settings and counters (`meta`),
+    without loading its messages. `own` holds the instructions and tools to include, if any."""
     config, expires_at_ms = followed_config(meta.config, state.policies), state.expires_at_ms(meta)
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
@@ -273,11 +281,11 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
 
 
 def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
-    """Return the response fields `model_known` and `warnings` for the model `name`, if one is
-    named.
+    """Return the response fields `model_known` and `warnings` for the model `name`, or an empty
+    dict if `name` is empty.
 
-    The warnings say that `token_budget` is too large for the model, or that the model's limit is
-    uncertain. The latter is left out if a budget was set explicitly (`has_own_budget`).
+    The client is warned if `token_budget` exceeds the model's limit. It is also warned if that
+    limit is uncertain, unless it has chosen the budget itself (`has_own_budget`).
     """
     if not name:
         return {}
@@ -328,12 +336,12 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
 
 
 class Tenants:
-    """Maps a context id to its tenant. All contexts share one tenant until `use` is called."""
+    """Tells which tenant a context belongs to: `tenants.of(context_id)`. All contexts count as one
+    tenant's until `use` installs the real lookup function."""
 
     def __init__(self) -> None:
         self.of: Callable[[str], str] = lambda _: ""
 
     def use(self, tenant_of: Callable[[str], str]) -> None:
-        """Set the function that finds a context's tenant from the prefixes of the node's API
-        keys."""
+        """Install the function that maps a context id to its tenant."""
         self.of = tenant_of

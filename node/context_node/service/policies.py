@@ -1,9 +1,11 @@
 """Stores named policies, and copies them to every shard.
 
-A policy is first written to the system Raft group, which holds cluster-wide data. Each shard's
-leader then writes a copy to its own log, so that all replicas of the shard switch at the same log
-index. Each change has a generation number, and a shard refuses a copy that is older than the one it
-has.
+A policy is first written to a separate Raft group for cluster-wide data (the *system group*). Each
+shard's leader then writes a copy to the shard's own log, so that all its replicas adopt the policy
+at the same log index.
+
+Every change increases the policy's generation number, so a delayed copy cannot overwrite a newer
+one.
 """
 
 import asyncio
@@ -53,7 +55,8 @@ from context_windows.window.items import timestamp
 from context_windows.window.preambles import Preamble, check_room
 
 COPY_INTERVAL_S = 0.5
-"""Interval between checks for policies that a shard does not have yet."""
+"""Every shard keeps its own copy of each policy. This is how often a leader checks that its shards'
+copies are up to date."""
 
 POLICY_CONFIG_BYTES_MAX = 64 * 1024
 
@@ -67,8 +70,8 @@ most this many bytes, and otherwise one shard at a time."""
 
 @dataclass(kw_only=True, eq=False)
 class NamedPolicies(Operations):
-    """The operations of `/v1/policies`. Also keeps the copies of the policies up to date in the
-    shards that this node leads."""
+    """Implements `/v1/policies`, which creates, reads and deletes named policies. Every shard needs
+    its own copy of each policy, and this class keeps those copies up to date."""
 
     defaults: Defaults
     compactor_keys_dir: Path | None
@@ -76,16 +79,17 @@ class NamedPolicies(Operations):
     """Serializes writes of policies, so that two concurrent writes cannot together exceed the size
     limit for all policies."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while a policy is copied to a shard, if the copies must be made one at a time, as for a
-    large policy."""
+    """Makes this node copy large policies to its shards one at a time, instead of to all at
+    once."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
-        """Create or replace a policy. Returns when every shard with a working leader has it.
+        """Create or replace a policy, and wait until every shard with a working leader has a copy.
 
-        Raises `InvalidPolicy` for an unknown strategy, a wrong config or an unusable key,
-        `TooLarge` above `POLICIES_BYTES_MAX`, and `OutcomeUnknown` if the policy was stored but a
-        shard did not take it.
+        Raises:
+            InvalidPolicy: The strategy is unknown, its config is wrong, or a secret is unusable.
+            TooLarge: All policies together would exceed `POLICIES_BYTES_MAX`.
+            OutcomeUnknown: The policy was stored, but copying it to a shard failed.
         """
         compactor = parse_strategy(request.strategy, request.config).compactor
         if request.checks_key:
@@ -134,7 +138,8 @@ class NamedPolicies(Operations):
 
     @read(On.SYSTEM_REPLICA)
     async def get_policy(self, name: str) -> NamedPolicyView:
-        """The policy of this name. Raises `PolicyNotFound`, also for a deleted one."""
+        """Return the policy called `name`. Raises `PolicyNotFound` if it does not exist or was
+        deleted."""
         system = await self.shards.current(SYSTEM_SHARD)
         await take_turn()
         policy = system.machine.policies.get(name)
@@ -144,7 +149,7 @@ class NamedPolicies(Operations):
 
     @read(On.SYSTEM_REPLICA)
     async def list_policies(self) -> list[NamedPolicyView]:
-        """All policies that are not deleted, by name."""
+        """Return all policies except deleted ones, sorted by name."""
         system = await self.shards.current(SYSTEM_SHARD)
         await reserve_memory(sum(one.record.size_bytes for one in system.machine.policies.values()))
         return await in_slices(
@@ -172,8 +177,11 @@ class NamedPolicies(Operations):
                     await self._copy(policy.record)
 
     async def _copy_stored(self, record: PolicyRecord) -> None:
-        """Copy a policy that was just changed to all shards. A failure on this node is raised as
-        `OutcomeUnknown`, because the change is already stored and will still take effect."""
+        """Copy a policy to all shards, after a change to it has been committed.
+
+        Raises `OutcomeUnknown` if this fails for a shard that this node leads. The change will
+        still reach that shard later.
+        """
         try:
             await self._copy(record)
         except ApiError as error:
@@ -198,7 +206,7 @@ class NamedPolicies(Operations):
 
     @write(On.SHARD_LEADER)
     async def copy_policies(self, shard: int) -> None:
-        """Copy all named policies to a shard that lacks them, so that its contexts can refer to
+        """Bring a shard's copies of all named policies up to date, so that its contexts can use
         them."""
         replica, records = self.shards.replica(shard), await self._records()
         for record in records:
@@ -271,8 +279,9 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """Return the policy with two timestamps that delay the deletion of idle chats after a change:
-    when its retention period took effect, and when it stopped being the default policy."""
+    """Add timestamps to a policy that is being saved: when its retention period changed, and when
+    it stopped being the default policy. Such a change starts a grace period, so that a mistake does
+    not delete idle chats at once."""
     present = system.machine.policies.get(record.name)
     old = present.record if present else msgspec.structs.replace(record, deleted=True)
     since_ms, until_ms = old.retention_since_ms, old.default_until_ms

@@ -24,11 +24,12 @@ async def find_positions(
     count: int,
     before: Position | None = None,
 ) -> list[Position]:
-    """Return the sort keys of a replica's first `count` matching contexts between `after` and
-    `before`. Raises `Unavailable`.
+    """Find up to `count` contexts in one shard that match the filter `wanted`, and return their
+    positions in the listing as `(sort value, context id)`. `after` and `before` are exclusive
+    bounds for pagination.
 
-    If the index alone cannot answer the filter, the scan yields to other requests. The result may
-    then include a context that has just stopped matching.
+    Other requests may run during a long scan, so the result can include a context that has just
+    stopped matching. Raises `Unavailable` if the replica stops.
     """
     began_ms, found, has_paused = replica.machine.clock_ms, list[Position](), False
     for one in _scan(replica, wanted, after, count, before):
@@ -55,8 +56,9 @@ def _scan(
     count: int,
     before: Position | None,
 ) -> Iterator[Position | None]:
-    """Yield the sort keys of matching contexts in order. After every `READS_PER_SLICE` records,
-    yield None so that the caller can pause."""
+    """Yield `(sort value, context id)` for each context that matches the filter `wanted`, in order.
+    During a long scan, also yield None now and then, as a signal for the caller to let other
+    requests run."""
     changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
     changed = {*changes.contexts, *changes.purged_ids}
     for search in wanted.searches():
@@ -87,7 +89,9 @@ def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
 def _pending(
     replica: Replica, wanted: ListFilter, search: Search, after: Position | None
 ) -> Iterator[Position]:
-    """Yield the sort keys of the matching contexts that have unflushed changes, in any order."""
+    """Yield `(sort value, context id)` for the contexts that match `wanted` and have changes that
+    are still only in memory. The database's indexes are out of date for these contexts. The results
+    are unsorted."""
     terms, prefix = frozenset(search.terms), wanted.prefix
     for context_id, context in replica.machine.changes.contexts.items():
         if (terms and not terms <= context.index_terms()) or not context_id.startswith(prefix):

@@ -1,10 +1,9 @@
-"""Counts the tokens of messages, instructions and tools, and encodes messages for the Raft log.
+"""Counts the tokens of messages, and encodes the messages for the Raft log.
 
-The context's model decides the tokenizer and the default budget. Instructions and tools are
-together called the preamble.
-
-Every loaded tokenizer takes memory. So a shard counts a policy's preamble only with the tokenizers
-that its contexts use, and keeps the results in `Policy.sizes`.
+It also counts the *preamble*: the system instructions and tool definitions that are sent with every
+window. A policy can define a preamble for contexts with many different models. Since every loaded
+tokenizer takes memory, a shard counts that preamble only with the tokenizers that its contexts
+actually use.
 """
 
 import asyncio
@@ -69,9 +68,9 @@ Result = TypeVar("Result")
 
 
 class MessagePreparer:
-    """Counts the tokens of messages, and encodes them for the log. So that one client cannot stall
-    the others, long messages go to at most `counting_threads` threads, and long batches yield
-    regularly."""
+    """Counts the tokens of messages, and encodes the messages for the Raft log, without blocking
+    the event loop for long. Long messages are counted in threads, at most `counting_threads` at a
+    time."""
 
     def __init__(self, counting_threads: int) -> None:
         self._free = asyncio.Semaphore(counting_threads)
@@ -87,9 +86,11 @@ class MessagePreparer:
     ) -> tuple[PreparedMessage, ...]:
         """Count the tokens of new messages, and encode them for the Raft log.
 
-        `has_key` says whether the request has an idempotency key. Tool results are also compressed
-        if the policy's `strategy` asks for that. If a message loads one of the `tools` on demand,
-        that tool's definition counts towards the message's tokens.
+        Args:
+            has_key: Whether the request has an idempotency key.
+            strategy: The policy's strategy, which may ask for tool results to be compressed.
+            tools: The context's tool definitions, as JSON. If a message loads a tool on demand,
+                the tool's definition counts towards that message's tokens.
         """
         deferred = NO_COSTS
         if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
@@ -132,8 +133,9 @@ class MessagePreparer:
         tools: bytes,
         keeps_given: bool = True,
     ) -> tuple[Recount, ...]:
-        """Count the tokens of a window's items again, for another tokenizer or model. With
-        `keeps_given`, a `token_count` that a client supplied is kept."""
+        """Recount the tokens of the messages and summaries in a window (`items`), for another
+        tokenizer or model. If `keeps_given` is true, messages whose `token_count` came from the
+        client keep that count."""
         recounts, items, deferred = [], tuple(items), NO_COSTS
         if defers(tools) and any(b'"tool_reference"' in item.unedited_body() for item in items):
             deferred = await _count_deferred(tools, tokenizer)
@@ -189,15 +191,15 @@ async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
 
 
 def tools_in_force(replica: Replica, config: Config, own: bytes) -> bytes:
-    """Return the tool definitions that apply, as JSON: the context's `own`, or else its
-    policy's."""
+    """Return the tool definitions that a context uses, as JSON. These are the ones set on the
+    context itself (`own`) or, if there are none, those of its policy."""
     policy = replica.machine.policies.get(config.policy.ref or "")
     return own or (policy.record.preamble.tools if policy else b"")
 
 
 async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
-    """Count the tokens of each tool definition that is loaded on demand, in a thread if they are
-    long."""
+    """Return the token count of each deferred tool's definition, by tool name. A deferred tool is
+    one that enters the prompt only when the model loads it."""
     count = partial(deferred_costs, tools, tokenizer)
     await vocabularies.load(tokenizer)
     return await in_thread(count) if len(tools) > tokens.THREAD_CHARS_MIN else count()
@@ -206,9 +208,11 @@ async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
 async def preamble_change(
     old: Preamble, new: Preamble, tokenizer: str, *, recount: bool
 ) -> PreambleChange | None:
-    """Describe a change to a context's instructions and tools for the Raft log, with their new
-    token counts. Returns None if there is nothing to update. Unchanged text is left out, and its
-    tokens are counted again only with `recount`."""
+    """Compare a context's `old` and `new` instructions and tools, and return the change to write to
+    the Raft log, or None if there is none.
+
+    Normally only the text that has changed gets new token counts. With `recount`, all of it does.
+    """
     instructions = None if new.instructions == old.instructions else new.instructions
     tools = None if new.tools == old.tools else new.tools
     is_same = instructions is None and tools is None and new.overridden == old.overridden
@@ -246,15 +250,16 @@ async def count_open_cuts(
     rules: Rules,
     replaced_id: str | None = None,
 ) -> None:
-    """Store exact token counts for the shortened forms of a streaming message, which compaction may
-    use. This is needed only if release 0.2 has added text to the message, because it stored only
-    upper bounds.
+    """Fix the token counts of a message that began streaming under release 0.2, which stored some
+    of them only as estimates. Does nothing if the context has no such message.
 
-    Skips the message `replaced_id`, which is about to be overwritten. Raises `Stale` if the message
-    grows in the meantime, and the errors of `Replica.propose`.
+    `replaced_id` names a message to skip because the caller is about to overwrite it. Raises
+    `Stale` if the message grows in the meantime, and the errors of `Replica.propose`.
     """
     context = replica.context(context_id)
     opened = context and context.meta.open_message(context.meta.open_seq)
+    # Compaction needs the token counts of a message's shortened forms (its cuts). When 0.2 added
+    # text to a message, it stored only upper bounds for them.
     if not (context and opened and opened.has_cut_bounds) or opened.id == replaced_id:
         return
     _, body, info = context.recent_row(opened.seq)
@@ -268,8 +273,8 @@ async def count_open_cuts(
 
 
 def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:
-    """Return whether tokenizing these messages is more work than tokenizing `chars_max` characters
-    of text. With the default limit, True means that the work belongs in a thread."""
+    """Return whether these messages are too long to tokenize in one go on the event loop. The limit
+    is the work of tokenizing `chars_max` characters of plain text."""
     characters = 0
     for message in messages:
         for part in message.parts:

@@ -3,12 +3,9 @@
     entry = await profiles.remember(id, scope, "Lives in Oslo.", [3], [Source("chat-1", 12)], actor)
     await profiles.forget(id, scope, entry.id, [], actor)
 
-A profile is an ordinary context, with one message for each fact. A fact lists its sources: the
-chats in which it, or a fact that it replaced, was learned.
-
-Two orders of events protect privacy (H8). A source chat is flagged before its fact is added, so
-that erasing a message there also erases the fact. And a fact's sources are hidden from other chats
-before the fact is removed, so that a retry after a failure still knows them.
+A profile is stored as an ordinary context, with one message for each fact. Each fact lists the
+chats in which it was learned, including those of any facts that it replaced. That way, erasing a
+message can also erase the facts learned from it (promise H8 in docs/promises.md).
 """
 
 import asyncio
@@ -42,8 +39,9 @@ from context_node.state.shard.sharing import RecallScope
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000
-"""Each fact in a user's profile lists the chats that it came from. This limits the total length of
-those lists, because the whole profile is read at the start of each new chat."""
+"""Each fact remembered about a user refers to the chats in which it was learned. This is the
+maximum number of such references for one user, which keeps the facts quick to load for each new
+chat."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -61,9 +59,12 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """Return the group of chats with which a context shares remembered facts, such as one
-        user's chats, and a reference to the context's last message. Raises `ContextNotFound`, and
-        `Unprocessable` if memory is off for the context."""
+        """Find out which user a chat belongs to, in order to remember a fact from it.
+
+        Returns the user's identity (a metadata value, such as a user id) and a reference to the
+        chat's last message. Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if
+        memory is turned off for it.
+        """
         replica, context = await find_context(self.shards, context_id)
         if (peers := peers_of(context, replica.machine.policies, self.tenants)) is None:
             raise Unprocessable(
@@ -81,7 +82,9 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def entries(self, profile_id: str) -> list[ProfileEntry]:
-        """Return the facts in a user's profile, oldest first. Raises `ArchiveUnavailable`."""
+        """Return the facts remembered about a user, oldest first. `profile_id` is the id of the
+        context that stores them. Raises `ArchiveUnavailable` if some are archived and cannot be
+        read."""
         replica = self.shards.replica_for(profile_id)
         await replica.read_barrier()
         replica.machine.check_serves()
@@ -97,12 +100,12 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> ProfileEntry:
-        """Add a fact to a user's profile, replacing the facts whose ids are in `replaces`. `asking`
-        names the chat in which the fact was learned, if any. The same text is never listed twice,
-        so a retry is safe.
+        """Remember the fact `text` about a user, replacing the facts whose ids are in `replaces`.
+        `asking` names the chat in which the fact was learned, if any. The same text is never stored
+        twice, so a retry is safe.
 
-        Raises `MessageNotFound` for an unknown id, and `Unprocessable` if the text looks like a
-        password or the profile is full.
+        Raises `MessageNotFound` for an unknown id. Raises `Unprocessable` if the text looks like a
+        password, or if the user's list of facts is full.
         """
         if secrets_in(text):
             raise Unprocessable(
@@ -132,15 +135,19 @@ class Profiles(Operations):
     async def forget(
         self, profile_id: str, scope: RecallScope, id: int, asking: Sequence[Source], actor: Actor
     ) -> None:
-        """Erase the fact `id` from a user's profile. Raises `MessageNotFound` if there is none.
+        """Erase the fact `id` from the facts remembered about a user. Raises `MessageNotFound` if
+        there is no such fact.
 
-        So that other chats cannot find the fact again, this also hides the messages that it came
-        from, and the chat in which the user asked to forget it (`asking`).
+        The messages that mention the fact are also hidden from the user's other chats, so that a
+        search cannot find it again. That includes the user's request to forget it, which `asking`
+        points to.
         """
         async with self._turns.setdefault(profile_id, asyncio.Lock()):
             entries = await self.entries(profile_id)
             if (entry := next((each for each in entries if each.id == id), None)) is None:
                 raise _no_entry(id, entries)
+            # Hide the sources before erasing the fact, so that a retry after a failure still knows
+            # them.
             await self._withhold(scope, [entry], asking)
             await self.erasures.erase_message(profile_id, id, actor)
 
@@ -160,9 +167,11 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> None:
-        """Undo adding the fact `entry`, and raise `Unprocessable`, if something it may be based on
-        was erased in the meantime: a fact that it replaces (`old`), or a message in the chat that
-        added it (`asking`)."""
+        """Make sure that the newly remembered fact `entry` is not based on text that has just been
+        erased. If it may be, erase the fact too, and raise `Unprocessable`.
+
+        `old` holds the facts that it replaces, and `asking` names the chat in which it was learned.
+        """
         kept = await self.entries(profile_id)
         is_lost = any(each not in kept for each in old)
         for source in asking:
@@ -174,6 +183,8 @@ class Profiles(Operations):
     async def _add(
         self, profile_id: str, scope: RecallScope, text: str, sources: list[Source]
     ) -> ProfileEntry:
+        # Flag the source chats before adding the fact, so that erasing a message there also erases
+        # the fact.
         await self.others.mark(scope, [each.context_id for each in sources])
         context = self.shards.replica_for(profile_id).context(profile_id)
         if context is not None and context.meta.status != ACTIVE:

@@ -1,17 +1,17 @@
-"""Routes each operation to the node that must run it, and retries writes that became stale.
+"""Routes each operation to the node that must run it, and retries writes that conflict with others.
 
     class Writes(Operations):
         @write(On.SHARD_LEADER)
         async def report_usage(self, context_id: str, request: Usage) -> ContextView: ...
 
-The decorator is all that an operation needs. If it must run on another node, its arguments and
-result travel as MessagePack. So every parameter needs a type that msgspec can decode, and none may
-be keyword-only. Nodes of two releases call each other, so the name and the parameters of a released
-operation never change.
+This method can now be called on any node, and runs on the leader of the context's shard. Its
+arguments and result travel as MessagePack, so each needs a type that msgspec can decode, and none
+may be keyword-only. Never change a released operation's name or parameters, because old and new
+nodes call each other during an upgrade.
 
-A method without a decorator runs locally. A call from another node is handled or refused, never
-forwarded again. A write whose response was lost is never resent (P13). A forwarded call counts as
-its original client's request for admission control.
+A node that receives a forwarded call never forwards it again, and applies load limits as if the
+client had called it directly. If the response to a write is lost, the write is not resent, because
+it may already have taken effect (promise P13 in docs/promises.md).
 """
 
 import asyncio
@@ -36,40 +36,42 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.state.api.errors import Stale, Unavailable
 from context_node.state.shard.commands import Rules
 
+# Not 1, because some appends need a second attempt even without competition, to load an old tool
+# call.
 FREE_ATTEMPTS = 2
-"""How many attempts a write gets alongside other writes to its context. After that, the others must
-wait, so that it cannot starve.
-
-It is 2 because some appends need a second attempt even without competition, to load an old tool
-call.
-"""
+"""How many times a write is tried before it gets priority. If it still conflicts with concurrent
+writes to the same context, those must wait until it has finished."""
 
 RETRIES_MAX = 8
-"""How many more attempts a repeatedly conflicting write gets once new writes to its context are
-held back. It may need several, because writes that had already begun can still conflict with it."""
+"""When a write keeps conflicting with other writes to its context, new writes are paused to let it
+through. This is how many more times it is then tried, since writes already under way can still
+conflict with it."""
 
 
 class On(Enum):
-    """Where an operation runs."""
+    """Says which node of the cluster must run a method decorated with `@read` or `@write`."""
 
     SHARD_LEADER = auto()
-    """On the leader of the shard that the first argument names: a context id, or a shard number."""
+    """Run the method on a shard's leader. The method's first argument selects the shard, and is
+    either a context id or a shard number."""
     SHARD_REPLICA = auto()
-    """On this node if it has a working replica of the shard that the first argument names, and
-    otherwise on that shard's leader."""
+    """Run the method on this node if it has a working replica of the shard, and otherwise on the
+    shard's leader. The method's first argument, a context id or a shard number, selects the
+    shard."""
     SYSTEM_LEADER = auto()
-    """On the leader of the system Raft group, which holds cluster-wide data such as policies."""
+    """Run the method on the leader of the Raft group that holds cluster-wide data, such as
+    policies."""
     SYSTEM_REPLICA = auto()
-    """On this node if it has a working replica of the system Raft group, and otherwise on its
-    leader."""
+    """Run the method on a replica of the Raft group that holds cluster-wide data, such as policies.
+    This node is used if it has a working replica, and otherwise the group's leader."""
     NODE = auto()
-    """On the node whose number is the first argument."""
+    """Run the method on a specific node, whose number is the method's first argument."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Operations:
-    """The base class for a group of related operations. Subclasses add their dependencies as
-    fields."""
+    """The base class for services whose methods can be forwarded to other nodes with `@read` and
+    `@write`. Subclasses add their dependencies as dataclass fields."""
 
     shards: ShardDirectory
     router: "OperationRouter | None"
@@ -112,7 +114,8 @@ class _Operation:
 
 
 _OPERATIONS: defaultdict[str, list[_Operation]] = defaultdict(list)
-"""All declared operations, keyed by the name of their class."""
+"""The registry of all methods decorated with `@read` or `@write`, keyed by the name of their
+class."""
 
 
 def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Method[Self, P, Result]:
@@ -190,11 +193,13 @@ class OperationRouter:
 
     @property
     def wait_s_max(self) -> float:
-        """How long an operation on another node may wait, so that its call does not time out."""
+        """The longest that an operation, such as a long poll, may block. It is half the timeout for
+        calls between nodes, so that a forwarded call still returns in time."""
         return self.endpoint.timeout_s / 2
 
     def can_read(self, context_id: str) -> bool:
-        """Whether this node's replica serves linearizable reads of a context."""
+        """Return whether this node can serve a linearizable read of a context from its own
+        replica."""
         replica = self.shards.held(shard_for(context_id, self.shards.count))
         return replica is not None and _has_state(replica) and not _is_partitioned(replica)
 
@@ -208,18 +213,19 @@ class OperationRouter:
         return self.members.node_name(self.reports.find_leader(shard))
 
     def other_leaders(self) -> list[int]:
-        """The numbers of the other nodes that lead shards of contexts."""
+        """Return the numbers of the other nodes that currently lead at least one shard."""
         leaders = {self.reports.find_leader(shard) for shard in range(self.shards.count)}
         return sorted(leaders - {0, self.members.number})
 
 
 class Proposer:
-    """Retries a write if its context changed between preparing the command and applying it.
+    """Retries a write whose context has changed while its Raft command was being prepared. Such a
+    command is rejected with `Stale` (see `state.apply.checks`).
 
-        await proposer.repeat(context_id, attempt)    # `attempt` reads, counts and proposes
+        await proposer.repeat(context_id, attempt)    # `attempt` builds and proposes the command
 
-    Such a command fails with `Stale`; see `state.apply.checks`. A busy context could starve a slow
-    write, so after two failures, the other writes to that context wait until it has finished.
+    In a busy context, a slow write might never succeed. So after two rejections, the other writes
+    to that context must wait until it has finished.
     """
 
     def __init__(self) -> None:

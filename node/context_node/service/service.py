@@ -62,11 +62,12 @@ class NodeState:
         return Readiness(self.is_ready, self._reason)
 
     def open(self) -> None:
-        """Mark the node as serving."""
+        """Mark the node as ready for requests."""
         self.is_ready, self._reason = True, ""
 
     def close(self, reason: str) -> None:
-        """Mark the node as not serving; `reason` is a sentence."""
+        """Mark the node as not ready for requests. `reason` is the explanation that readiness
+        checks report, written as a full sentence."""
         self.is_ready, self._reason = False, reason
 
 
@@ -81,8 +82,8 @@ class _Common(TypedDict):
 
 
 class Service:
-    """The entry point to a node's operations, with one attribute for each group, such as `appends`.
-    In a cluster, it also serves them to other nodes."""
+    """Holds all of a node's operations, grouped by topic: `service.appends`, `service.windows` and
+    so on. In a cluster, it also lets other nodes call them."""
 
     def __init__(
         self,
@@ -258,11 +259,12 @@ class Service:
 
     @property
     def node_id(self) -> str:
-        """The id of this node in the shard map; empty until it has joined a cluster."""
+        """The id by which clients know this node in the list of shard leaders. Empty until the node
+        has joined a cluster."""
         return "" if self._router is None else self._router.members.public_id()
 
     def shard_map(self) -> ShardMap:
-        """The leaders of all shards, as far as this node knows."""
+        """Return which node leads each shard, as far as this node knows."""
         router = self._router
         return ShardMap(self._shards.count, ()) if router is None else router.reports.shard_map()
 

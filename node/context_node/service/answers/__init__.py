@@ -1,4 +1,8 @@
-"""Tracks answers while a model streams them, and ends those whose writer has stopped or died.
+"""Tracks answers while an app streams them from a model, and ends them if the app stops or dies.
+
+The app saves its unfinished answer (the *draft*) every few seconds, and renews a *lease* to show
+that it is still alive. If someone is watching the chat, the app also sends the text that arrives
+between two saves (the *live text*):
 
     await service.leases.acquire_lease("chat-1", "turn-7:worker-a", question_seq)
     await service.appends.append("chat-1", draft)               # about every two seconds
@@ -6,6 +10,5 @@
     if view.followed:
         await service.live_text.show_piece("chat-1", piece, ...)  # between two saves
 
-A draft is a partly saved answer, and live text is what was written since its last save. Only saves
-go through Raft. See docs/design/answers.md.
+Only the saves go through Raft. See docs/design/answers.md.
 """

@@ -1,4 +1,5 @@
-"""Marks an interrupted answer as ended when the app has not done so. Runs on the shard's leader."""
+"""Cleans up after a streaming answer is interrupted, for example because the app has crashed. The
+shard's leader saves the answer as finished, with the reason in its metadata."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,8 +28,8 @@ from context_windows.messages.parts import CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 
 ALTERNATIVES_MAX = 16
-"""When regenerating an answer fails, the chat switches back to an earlier answer. This is the most
-branches that are searched for one that is not empty."""
+"""When regenerating an answer fails, the node looks through the chat's other branches for an
+earlier answer to show instead. It checks at most this many branches."""
 
 CANCELLED = "It was cancelled."
 """The error text for a tool call that was pending when its answer was interrupted. The TypeScript
@@ -37,8 +38,8 @@ client writes the same text."""
 
 @dataclass(eq=False)
 class Endings:
-    """Records in the history that an answer was interrupted. Each method is idempotent, and raises
-    the errors of an append."""
+    """Records in a chat's history that a streaming answer was interrupted. Each method is safe to
+    call twice, and may raise the same errors as `Appends.append`."""
 
     appends: Appends
     writes: Writes
@@ -61,18 +62,19 @@ class Endings:
             with suppress(IdempotencyConflict):  # It is sealed already.
                 await self.appends.append(live.id, request)
         if seq in live.drafts:
-            # Its age, later messages or a fork have sealed it, so only its metadata can change.
+            # The message no longer accepts new content, because of its age, later messages or a
+            # fork. Only its metadata can still change.
             patch = PatchMetadata({ENDING: ending, UNFINISHED: None, LEASE: None})
             await self.writes.patch_message_metadata(live.id, seq, patch)
             live.drafts.pop(seq, None)
 
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Append an empty assistant message whose metadata says why an answer was interrupted. This
-        is for interruptions with no unfinished message to mark: before the answer's first word, or
-        during a tool call. The model never sees the empty message.
+        """Record that an answer was interrupted, by appending an empty assistant message with the
+        reason `ending` in its metadata. The model never sees this message.
 
-        `seq` is the last message before the interruption. Returns the new message's seq, or `seq`
-        if nothing was appended.
+        Use this when there is no partial answer to store the reason in, for example if the app died
+        before the model's first word. `seq` is the last message before the interruption. Returns
+        the new message's seq, or `seq` if nothing was appended.
         """
         meta = require_context(live.replica, live.id).meta
         version = meta.version
@@ -112,7 +114,8 @@ class Endings:
 
 
 def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
-    """Build the final revision of an unfinished answer, with `ending` in its metadata."""
+    """Return a finished copy of an interrupted answer, with the reason for the interruption
+    (`ending`) in its metadata."""
     marks = UNFINISHED, LEASE
     metadata = {name: value for name, value in stored["metadata"].items() if name not in marks}
     message = {**stored, "parts": [_ended(part) for part in stored["parts"]]}
@@ -128,8 +131,9 @@ def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
 
 
 def _ended(part: dict[str, Any]) -> dict[str, Any]:
-    """Return the final form of one part of an interrupted AI SDK message. Streaming text becomes
-    `done`, and a tool call without a result gets the error "It was cancelled." """
+    """Return a finished version of one content block of an interrupted AI SDK message. Text that
+    was still streaming is marked `done`, and a tool call without a result is marked as
+    cancelled."""
     state = str(part.get("state"))
     # A message counts as unfinished for as long as one of its tool calls lacks a result.
     if part_kind(part) == CALL_AND_RESULT and not state.startswith("output-"):

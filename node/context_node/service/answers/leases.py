@@ -1,11 +1,11 @@
-"""Grants, renews and expires leases, and stops answers at the user's request.
+"""Detects when an app dies while streaming an answer, and stops answers at the user's request.
 
-While an app streams an answer, it keeps renewing a lease to show that it is alive. If the lease
-expires, the shard's leader ends the answer as `abandoned`. A lease whose id has the form
-`TURN:WORKER` is also a lock: only one of the app's workers gets to answer each question.
+While an app streams an answer, it keeps renewing a *lease* to show that it is alive. If the lease
+expires, the shard's leader ends the answer as `abandoned`.
 
-The lock only avoids duplicate model calls. Idempotency keys keep an answer from being stored twice,
-so a lease that is granted twice around an election does no harm to the history.
+A lease with an id such as `turn-7:worker-a` is also a lock on the question `turn-7`, so that only
+one of the app's workers calls the model for it. During an election, two workers may both get the
+lock. That wastes a model call, but idempotency keys keep the answer from being stored twice.
 """
 
 import asyncio
@@ -43,15 +43,17 @@ STOP_WAIT_S = 1.0
 answer itself. The app's save is better, because it has all the text that the user has seen."""
 
 LEASES_MAX = 256
-"""The most answers that may be in progress in one context. Each holds one lease."""
+"""The maximum number of answers that may be streaming into one context at the same time."""
 
 ATTEMPTS_MAX = 8
-"""How often to try ending an answer when concurrent writes keep causing version conflicts."""
+"""How many times the node tries to save an interrupted answer as finished, if concurrent writes
+keep causing version conflicts."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Leases(Operations):
-    """The operations on leases, by which an app shows that it is still writing an answer.
+    """Manages leases. An app holds and renews a lease while it streams an answer, so that the node
+    notices if the app dies.
 
     Call `check_level` first, to make sure that all nodes support leases. Each operation raises
     `ContextNotFound` for an unknown context, and `ContextTombstoned` for a deleted one.
@@ -62,12 +64,12 @@ class Leases(Operations):
     writes: Writes
     level: Callable[[], int]
     _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """For each shard that this node leads: the Raft term, and for how many seconds the node has led
-    the shard in that term."""
+    """Maps each shard that this node leads to `(Raft term, seconds as leader in that term)`. A new
+    leader uses this to give apps time to reconnect before it treats their answers as abandoned."""
 
     def check_level(self) -> None:
-        """Raise `Unprocessable` while the cluster may still have older nodes without support for
-        leases."""
+        """Check that all nodes are new enough to support heartbeats (leases) for streaming answers.
+        Raises `Unprocessable` until the cluster's upgrade has been finalized."""
         if self.level() < LEASE_LEVEL:
             raise Unprocessable(
                 "Leases, live text and stops begin when the cluster's upgrade is finalized. Run"
@@ -76,8 +78,8 @@ class Leases(Operations):
 
     @write(On.SHARD_LEADER)
     async def acquire_lease(self, context_id: str, lease_id: str, seq: int) -> LeaseView:
-        """Give an app's worker the right to answer message `seq`, for as long as it renews the
-        lease. The returned status is `lost` if another worker is already answering.
+        """Grant one of an app's workers a lease: the temporary right to answer message `seq`. The
+        result has the status `lost` if another worker is already answering that message.
 
         Raises `RateLimited` if the context already has `LEASES_MAX` answers in progress.
         """
@@ -107,10 +109,11 @@ class Leases(Operations):
 
     @read(On.SHARD_LEADER)
     async def renew_lease(self, context_id: str, lease_id: str, known: Renewal) -> LeaseView:
-        """Record that an app is still writing its answer, and return the state of its lease.
+        """Handle the heartbeat of an app that is streaming an answer, and tell the app of any news,
+        for example that the user has pressed stop.
 
-        This is a long poll. It waits up to `known.wait_s` for news that the app does not have in
-        `known`, for example that the user has stopped the answer, or that a second tab is watching.
+        This is a long poll. `known` is the state that the app last saw. The call returns when that
+        state changes, or after `known.wait_s` seconds.
         """
         live = await self._find(context_id, lease_id)
         # An unknown lease is accepted, because an earlier leader may have granted it.
@@ -128,10 +131,10 @@ class Leases(Operations):
     async def release_lease(
         self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
     ) -> None:
-        """Record that a worker has stopped writing an answer, so that another can take over at
-        once.
+        """Record that one of an app's workers has stopped writing an answer, so that another worker
+        can take over at once.
 
-        `seq` is the newest message of the exchange that the worker was handling. If the answer was
+        `seq` is the last message that the worker was answering or writing. If the answer was
         interrupted, `ending` is the reason to store in the history.
         """
         live = await self._find(context_id, lease_id)
@@ -162,8 +165,8 @@ class Leases(Operations):
         return len(stopped)
 
     async def keep_expiring(self, spawn: Spawn) -> None:
-        """Check every second for apps that have stopped renewing their leases, and end their
-        unfinished answers. Runs until cancelled."""
+        """Check every second for apps that have stopped sending heartbeats while streaming an
+        answer, and end those answers. Runs until cancelled."""
         while True:
             await asyncio.sleep(TICK_S)
             for live, lease_id in self._tick():
@@ -186,13 +189,14 @@ class Leases(Operations):
         return expired
 
     def _tenure(self, replica: Replica) -> int:
-        """Return for how many seconds this node has managed a shard's leases as its leader in the
-        current Raft term, or 0 if it is not the leader."""
+        """Return for how many seconds this node has led the replica's shard in the current Raft
+        term, or 0 if it is not the leader."""
         term, ticks = self._tenures.get(replica.shard, (0, 0))
         return ticks if replica.leads and term == replica.group.term else 0
 
     async def _find(self, context_id: str, lease_id: str | None) -> LiveContext:
-        """Return the in-memory state of a context's unfinished answers and their leases."""
+        """Return the object that tracks a context's streaming answers in memory, creating it if
+        necessary."""
         live = self.answers.contexts.get(context_id)
         # Renewals are frequent, so a known lease is served without a linearizable read.
         if live and lease_id in live.leases and live.replica is self.shards.replica_for(context_id):
@@ -205,19 +209,20 @@ class Leases(Operations):
         return live
 
     async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
-        """Return whether a worker may start answering a question for which this leader knows no
-        lease.
+        """Return whether an app's worker may start answering a question, given that no other worker
+        has asked this leader to.
 
-        Leases exist only in memory, so an earlier leader may have granted one. The first worker for
-        each question therefore stores an idempotency key, and may start at once. Any other worker
-        must wait until the earlier leader's leases have expired.
+        A previous leader may have given the question to another worker. To find out, this checks
+        the replicated state for an earlier request.
         """
-        # The patch changes nothing: it removes a field that never existed. Clients make the same
-        # request while the cluster has no leases.
+        # Leases exist only in memory, so the first worker for each question leaves an idempotency
+        # key as a durable trace. The patch itself changes nothing: it removes a field that never
+        # existed. Clients make the same request while the cluster has no leases.
         claim = PatchMetadata({f"lease {lease_id}": None}, key=f"lease-{_turn_of(lease_id)}")
         try:
             await self.writes.patch_metadata(live.id, claim)
         except IdempotencyConflict:
+            # Another worker came first. Wait until any lease from an earlier leader has expired.
             return self._tenure(live.replica) > LEASE_S
         _revoke_replaced(live, lease_id)
         return True
@@ -243,8 +248,8 @@ class Leases(Operations):
                 del live.drafts[seq]
 
     async def _end(self, live: LiveContext, lease_id: str, ending: Interruption | None) -> None:
-        """Save the answer written under a lease as ended, and then release the lease. In this
-        order, a worker that takes over the question can see how the previous answer ended."""
+        """Save a worker's unfinished answers as finished, and then take away its right to answer
+        (its lease). `ending` is the reason to store if the worker was interrupted."""
         lease = live.leases.setdefault(lease_id, Lease())
         for _ in range(ATTEMPTS_MAX):
             with suppress(VersionConflict):
@@ -254,25 +259,30 @@ class Leases(Operations):
                     lease.seq = await self.endings.mark(live, lease.seq, ending)
                 if not lease.is_revoked:
                     await self.endings.restore_previous_answer(live, lease.seq)
+                # Release the lease last, so that a worker that takes over can see how this answer
+                # ended.
                 lease.status, lease.idle_ticks = "lost", 0
                 return live.notify()
         raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
 
 def _revoke_replaced(live: LiveContext, new_id: str) -> None:
-    """Stop the answers in progress that the new lease `new_id` makes obsolete, as when a user
-    regenerates an answer or edits a question. These are the answers to the same message, or to a
-    message that has left the active branch."""
+    """Stop the streaming answers that have become obsolete because the user has regenerated an
+    answer or edited a question. `new_id` identifies the new attempt to answer, which keeps
+    running."""
     branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
     for lease_id, lease in live.leases.items():
         is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new
+        # An answer is obsolete if it is for the same message, or for one that has left the active
+        # branch.
         if new and is_other_turn and (lease.seq == new.seq or lease.seq not in branch):
             lease.revoke()
     live.notify()
 
 
 def _turn_of(lease_id: str) -> str:
-    """Return the `TURN` of a lease id of the form `TURN:WORKER`, or "" for any other id."""
+    """Extract the question's id from the id of a worker's attempt to answer it: `turn-7` from
+    `turn-7:worker-a`. Returns "" if there is no colon."""
     return lease_id.rpartition(":")[0]
 
 

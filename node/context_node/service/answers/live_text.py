@@ -1,7 +1,9 @@
-"""Delivers a streaming answer's unsaved text to subscribers, without going through Raft.
+"""Shows a streaming answer's newest text to the clients that watch the chat, before that text is
+saved through Raft.
 
-The app sends each piece of text to the shard's leader. Any other node with subscribers long-polls
-the leader, with one call for each answer. That call also tells the leader that someone is watching.
+The app sends each piece of text to the shard's leader. Other nodes get it by long-polling the
+leader, with one call for each answer that their clients are watching. These calls also tell the
+leader that someone is watching.
 """
 
 import asyncio
@@ -25,8 +27,8 @@ during an election."""
 
 @dataclass(kw_only=True, eq=False)
 class LiveText(Operations):
-    """The operations on the unsaved text of streaming answers. Each raises `MessageNotFound` if the
-    message is not an unfinished answer."""
+    """Passes the text of a streaming answer to watching clients before it is saved. Each operation
+    raises `MessageNotFound` if the given message is not an unfinished answer."""
 
     answers: LiveAnswers
     level: Callable[[], int]
@@ -54,8 +56,9 @@ class LiveText(Operations):
 
     @read(On.SHARD_LEADER)
     async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
-        """Return an answer's unsaved text as soon as it differs from `known`, or after
-        `WATCH_S`."""
+        """Wait for new text in the streaming answer `seq`, and return the text that is not saved
+        yet, if any. Other nodes call this on the leader as a long poll, passing their previous
+        result as `known`. It waits at most `WATCH_S` seconds."""
         live = self._with_draft(context_id, seq)
         draft = live.drafts[seq]
         # Longer than one poll, so that the answer still counts as watched between two polls.
@@ -65,8 +68,8 @@ class LiveText(Operations):
         return self.answers.piece(context_id, seq)  # It may have been erased during the wait.
 
     async def keep_relaying(self, spawn: Spawn) -> None:
-        """Fetch the unsaved text of answers from their leaders for this node's subscribers, until
-        cancelled."""
+        """Keep fetching the newest text of streaming answers from the shards' leaders, and pass it
+        to the clients that watch those chats through this node. Runs until cancelled."""
         while True:
             with suppress(TimeoutError):  # Nothing announces that a leadership has moved.
                 async with asyncio.timeout(1):

@@ -1,9 +1,8 @@
-"""Appends messages: counts their tokens, and proposes them to Raft as one command. A step is an
-append followed by a read of the window, in one operation.
+"""Appends messages to a context: counts their tokens, and proposes them to Raft as one command.
 
-Messages that a read has returned can be appended unchanged, to copy a chat. Their `parent` fields
-are honoured if the copy keeps their numbering, as the import of a full export does. A copy of a
-single branch gets different seqs, and becomes a linear history.
+A chat can be copied by reading its messages and appending them unchanged to another context. If all
+messages are copied, their `parent` fields recreate the branches left by edits and regenerated
+answers. If only one branch is copied, it becomes a linear history with new seqs.
 """
 
 import asyncio
@@ -77,9 +76,9 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 logger = logging.getLogger("contextstore.service")
 
 FORWARDED_BYTES_MAX = 32 << 20
-"""The maximum size of the window that an append returns in a cluster: half of the size limit for a
-response between nodes. An oversized response would be lost, and the client would not learn that its
-append has succeeded."""
+"""The maximum size of a window that is returned along with an append, in a cluster. It is half the
+limit for responses between nodes, so that a huge window cannot cause the append's acknowledgement
+to be lost."""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
@@ -93,21 +92,20 @@ class Stepped(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Retry:
-    """What an append remembers between its attempts. Another attempt is needed if a concurrent
-    write has changed the context, or if a new tool result belongs to a call that must first be
-    loaded from the history."""
+    """The state that is carried from one attempt at an append to the next. An append is retried,
+    for example, when a concurrent write has changed the context."""
 
     count: int = 0
     """How many attempts at this append have been rejected so far."""
     calls: Sequence[str] = ()
-    """The ids of tool calls that the new messages answer, but that are not in the window. The next
-    attempt loads them from the history."""
+    """A new tool result may belong to a tool call that has already left the window. These are the
+    ids of such calls, which the next attempt at the append must load from the history."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Appends(Operations):
-    """The operations that append messages, or read a window under settings sent with the
-    request."""
+    """The operations that append messages to a context. Also handles window reads that bring their
+    own settings, such as a model, because those may need a write too."""
 
     windows: WindowReads
     histories: HistoryReader
@@ -118,16 +116,22 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """Erases newly appended messages that were made from an already erased message. Takes the
-    context id and the first new seq. See `MessageErasures.check_derived`."""
+    """A callback that keeps erased content from coming back. A new message can name another as its
+    source, and is erased too if that source has already been erased. The arguments are the context
+    id and the first new seq. See `MessageErasures.check_derived`."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
-        """Append messages to a context, all or none. Creates a missing context if `request.create`.
+        """Append messages to a context, all or none. Creates a missing context if `request.create`
+        is set.
 
-        Raises `ContextNotFound`, `ContextTombstoned`, `VersionConflict` for `if_version` and
-        `if_seq`, `MessageNotFound` for `parent` and `replaces`,
-        `IdempotencyConflict`, `SettingsNeeded`, and `OutcomeUnknown` if they may still be appended.
+        Raises:
+            ContextNotFound, ContextTombstoned: The context is unknown or deleted.
+            VersionConflict: The precondition `if_version` or `if_seq` does not hold.
+            MessageNotFound: `parent` or `replaces` names an unknown message.
+            IdempotencyConflict: The idempotency key was used for a different request.
+            SettingsNeeded: The client must send its settings in full, instead of their hash.
+            OutcomeUnknown: The messages may or may not have been appended.
         """
         replica = self.shards.replica_for(context_id)
         async with nullcontext() if request.settings is None else self.settings.lock(context_id):
@@ -137,10 +141,11 @@ class Appends(Operations):
     async def step(
         self, context_id: str, request: Append, read: ReadWindow, timeout_s: float
     ) -> Stepped:
-        """Append messages, and return the new window too.
+        """Append messages, and then read the new window.
 
-        Raises only the errors of `append`; a failed read is reported in the result. The read is
-        abandoned `timeout_s` after the call began, so that the caller learns of the append in time.
+        If the append fails, this raises the same errors as `append`. If only the read fails, or is
+        not done within `timeout_s` of the call, the error is returned in the result. That way the
+        caller still learns that its messages are stored.
         """
         if self.router is not None:
             timeout_s = min(timeout_s, self.router.wait_s_max)
@@ -182,8 +187,8 @@ class Appends(Operations):
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
     ) -> WindowJson:
-        """Read the window right after a write by the same request. Raises `Unavailable` if the
-        context no longer has the request's `settings`."""
+        """Read the window for a request that has just written to the context. Raises `Unavailable`
+        if the `settings` sent with that request have been replaced in the meantime."""
         # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
         window = await self.windows.read_on(replica, context_id, read)
         if settings is not None and not self.settings.are_in_force(
@@ -222,8 +227,11 @@ class Appends(Operations):
     async def _append(
         self, replica: Replica, context_id: str, request: Append, read: ReadWindow | None = None
     ) -> Appended:
-        """Apply the request's settings, and append its messages. If the request also asks for the
-        window, pass that as `read`: the model named there can change the token budget."""
+        """Store any settings sent with an append, such as a model, and then append its messages.
+
+        If the client also wants the new window, pass that request as `read`, because it can name a
+        model that needs a different token budget.
+        """
         # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
         call = request.settings
@@ -283,12 +291,10 @@ class Appends(Operations):
     async def _append_branch(
         self, replica: Replica, context_id: str, request: Append, if_version: int | None = None
     ) -> Appended:
-        """Append consecutive messages as one Raft command, retrying if a concurrent write
-        interferes.
-
-        `if_version` is the version that the context must have. It is used instead of
-        `request.if_version`, because storing the request's settings may have advanced the version.
-        """
+        """Append a linear sequence of messages as one Raft command, retrying if a concurrent write
+        interferes. If `if_version` is given, the context must be at that version."""
+        # `request.if_version` is not used, because storing the request's settings may have advanced
+        # the version.
         attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
         return await self.proposer.repeat(context_id, attempt)
 
@@ -326,9 +332,9 @@ class Appends(Operations):
         if_version: int | None,
         retry: Retry,
     ) -> AppendMessages:
-        """Build the Raft command for an append. The leader does the slow work here, so that
-        replicas need not: it counts tokens, loads another branch's window if needed, and searches
-        for old messages that are relevant to the new question."""
+        """Build the Raft command for an append. The leader does all slow work here, such as
+        counting tokens and searching the history, so that the replicas can apply the command
+        quickly."""
         create = None
         if request.create:
             create = defaults_for(request.model, self.defaults, request.model_family)
@@ -367,7 +373,8 @@ class Appends(Operations):
     async def _prepare_messages(
         self, replica: Replica, context_id: str, request: Append, config: Config
     ) -> tuple[PreparedMessage, ...]:
-        """Count and encode the request's messages for the context's model, policy and tools."""
+        """Count the tokens of the request's messages for the context's model, and encode the
+        messages for storage."""
         strategy = strategy_for(config.policy, replica.machine.policies)
         context = replica.machine.contexts.get(context_id)
         tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
@@ -379,9 +386,11 @@ class Appends(Operations):
     async def _find_config(
         self, replica: Replica, context_id: str, create: Defaults | None
     ) -> Config:
-        """Return the configuration under which to append to a context. If the context does not
-        exist yet, return the configuration that it will get from the defaults in `create`, or raise
-        `ContextNotFound` if `create` is None."""
+        """Return a context's configuration, or the one that it will get if this append creates it.
+
+        `create` holds the default settings for a new context. If `create` is None, a missing
+        context raises `ContextNotFound`.
+        """
         context = replica.machine.contexts.get(context_id) or replica.context(context_id)
         if context is None and create is None:
             # "Not found" must be linearizable too.
@@ -400,9 +409,9 @@ class Appends(Operations):
     async def _with_parent(
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
-        """Record in an append command which earlier message the new messages follow. If that is not
-        the end of the active branch, as after an edit, also attach the window as it was at that
-        message."""
+        """Return the append command with its `parent` set to the message that the new messages
+        follow. If the chat thereby goes back to an earlier point, as when a user edits a question,
+        the command also gets the window to continue from."""
         await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
         context = replica.context(command.context_id)
@@ -423,8 +432,8 @@ class Appends(Operations):
         return replace(command, parent=await self.loader.new_head(replica, context, seq))
 
     async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
-        """Return the seq of the first new message's parent, or None to continue the active
-        branch."""
+        """Return the seq of the message that the new messages should follow, or None if they simply
+        go at the end of the current conversation."""
         meta, first = context.meta, request.messages[0]
         if request.replaces is not None:
             return meta.tree.parent(find_seq(replica, context, request.replaces))
@@ -442,12 +451,10 @@ class Appends(Operations):
         return None
 
     async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
-        """Propose an append to Raft, and return its result.
-
-        If a new tool result belongs to a call that has left the window, this raises `Stale` and
-        notes the call's id in `retry`. The next attempt then loads the call from the history and
-        attaches it.
-        """
+        """Propose an append to Raft, and return its result. Raises `Stale` if the append must be
+        tried again, after updating `retry` for that next attempt."""
+        # An earlier attempt was rejected because a new tool result belongs to a call that has left
+        # the window. Load such calls from the history, and attach them.
         if retry.calls and (context := replica.context(command.context_id)) is not None:
             command, meta = _with_window_basis(command, context), context.meta
             parent = command.parent
@@ -494,9 +501,9 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
 
 
 def _branch_request(request: Append, start: int, end: int, last_seq: int) -> Append:
-    """Build a separate append request for `request.messages[start:end]`. A chat with several
-    branches is imported with one such request for each branch. `last_seq` is the context's newest
-    seq so far."""
+    """Build a separate append request for `request.messages[start:end]`. An imported chat with
+    edited questions is a tree, and each of its branches needs its own request. `last_seq` is the
+    context's newest seq so far."""
     first = request.messages[start]
     parent = first.parent or 0
     if first.seq is not None:
@@ -514,12 +521,12 @@ def _branch_request(request: Append, start: int, end: int, last_seq: int) -> App
 
 
 def _may_name_parent(request: Append, context: Context | None) -> bool:
-    """Return whether new messages might follow an earlier message instead of the end of the active
-    branch. That is possible if the request names a parent or a message to replace, or if the user
-    switched branches while the model was answering."""
+    """Return whether new messages might branch off from an earlier message, as an edited question
+    does, instead of going at the end of the conversation."""
     first = request.messages[0]
     if request.parent is not None or request.replaces is not None or first.parent is not None:
         return True
+    # The user may have switched branches while the model was writing this answer.
     answered = first.window_version
     return (
         answered is not None

@@ -38,7 +38,7 @@ from context_windows.preparation.new_messages import NewMessage
 
 @dataclass(kw_only=True, eq=False)
 class Deltas(Operations):
-    """The operation that adds text to a streaming message, for clients of 0.2."""
+    """Lets clients of release 0.2 save a streaming message by sending only its new text."""
 
     appends: Appends
 
@@ -46,9 +46,12 @@ class Deltas(Operations):
     async def append_delta(self, context_id: str, delta: Delta) -> Appended:
         """Add text to a streaming message. A retry returns the result of the first attempt.
 
-        Raises `VersionConflict` if the message is finished or is not at the expected revision,
-        `MessageNotFound`, `Unprocessable` for a wrong path, `TooLarge`, and the errors of an
-        append.
+        Besides the errors of an append, this raises:
+
+        - `MessageNotFound` if the message does not exist.
+        - `VersionConflict` if it is finished, or has changed since the client last saved it.
+        - `Unprocessable` if a JSON path in `delta` does not lead to a string.
+        - `TooLarge` if the message would exceed its size limit.
         """
         # The idempotency key is derived from the delta, so that a retry cannot add its text twice.
         asked = msgspec.msgpack.encode([delta.base_version, delta.changes, delta.open])
@@ -98,9 +101,10 @@ def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
 
 
 def _changed(stored: dict[str, Any], delta: Delta) -> tuple[Any, Any, Any]:
-    """Add the new text in `delta` to a stored message, and return the message's new `parts`,
-    `metadata` and `source` fields. The JSON paths in `delta` refer to the message as the client
-    sent it, for example in OpenAI's format."""
+    """Add the new text in `delta` to a stored message, and return the new values of the message's
+    JSON fields as `(parts, metadata, source)`."""
+    # The paths in a delta refer to the message as the client sent it, for example in OpenAI's
+    # format.
     source = stored.get("source")
     original = {"parts": stored["parts"], "metadata": stored["metadata"]}
     if source is not None:

@@ -1,1 +1,2 @@
-"""Writes to a context other than appends: settings, compactions, pins, branches and metadata."""
+"""Handles changes to a context other than appends, such as new settings, compaction and pinned
+messages."""

@@ -1,6 +1,7 @@
-"""Corrects the store's token counts from the usage that providers report.
+"""Corrects the store's token counts using the usage that model providers report.
 
-The correction, called the extra, is the provider's count minus the store's.
+If the store counts 1,000 tokens in a window and the provider bills 1,200, the store adds 200 to its
+count from then on. The code calls this correction the *extra*.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,9 +20,9 @@ USAGE_TOLERANCE_MIN = 50
 than this many tokens, and by more than 2 %. This avoids a write after most model calls."""
 
 SUM_RATIO_MIN = 1.7
-"""If a provider bills at least this many times the window's tokens, it may have added up several
-model calls. Two calls would give about 2; the lower value allows for the store counting too
-high."""
+"""The ratio of billed tokens to window tokens at which a provider's usage report is suspected of
+covering several model calls. Two calls would give about 2. The threshold is lower in case the store
+has overestimated the window."""
 
 BILLED_RATIO_MIN = 0.6
 """If a provider bills less than this share of the window's tokens, the model cannot have been sent
@@ -32,10 +33,13 @@ def reported_extra(
     context: Context, billed: int, used: int, new: Sequence[PartInfo] = ()
 ) -> int | None:
     """Return how many tokens to add to the store's own count of a window to match the provider's.
-    The store expected `used` input tokens, and the provider has reported `billed`. Returns None if
-    the stored correction is close enough, or if `billed` is implausible.
+    Returns None if the current correction is close enough, or if the provider's count is
+    implausible.
 
-    `new` holds the parts of any messages that are being appended along with the report.
+    Args:
+        billed: The input tokens that the provider has reported.
+        used: The input tokens that the store expected.
+        new: The content blocks of any messages that are appended along with the report.
     """
     extra = calibration(context.meta) + billed - used
     tolerance = max(USAGE_TOLERANCE_MIN, billed // 50)
@@ -52,11 +56,11 @@ def reported_extra(
 def answered_extra(
     context: Context, given: Sequence[NewMessage], prepared: Sequence[PreparedMessage]
 ) -> int | None:
-    """Return how many tokens to add to the store's own count of a window, judging by the provider's
-    `usage` in an answer that is being appended. Returns None if there is nothing to correct, or if
-    the two counts are not comparable.
+    """Use the provider's `usage` in a newly appended answer to correct the store's token count for
+    the window. Returns the number of tokens to add, or None if no correction is needed or possible.
 
-    The model is assumed to have read the window and the new messages before its answer.
+    `given` holds the new messages as the client sent them, and `prepared` the same messages with
+    their token counts.
     """
     meta, window, last = context.meta, context.window, given[-1]
     model, writer = meta.config.model, last.usage.model if last.usage else ""
@@ -71,6 +75,7 @@ def answered_extra(
     if len(answer) == len(prepared):  # It may have begun in an earlier append.
         answer += takewhile(_is_answer, window.newest_first())
     sizes = meta.window.preamble.sizes
+    # Assume that the model has read the window and the new messages that precede its answer.
     used = window.tokens + extra_tokens(meta) + sum(each.tokens for each in prepared)
     used += sizes.sent_in((last.source or {}).get("format", "parts")).tools - sizes.tools
     used -= sum(each.tokens for each in answer)
@@ -90,24 +95,25 @@ def _is_answer(message: PreparedMessage | Item) -> bool:
 
 
 def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]) -> bool:
-    """Return whether a provider's `input_tokens` may be the sum of several model calls, given a
-    window of `used_tokens` and the `parts` of its last turn.
+    """Return whether the `input_tokens` that a provider reports may be the total of several model
+    calls. Mistaking such a total for the window's size would evict most of the window.
 
-    OpenAI's hosted tools, Anthropic's code execution and the AI SDK's `totalUsage` report such sums
-    without saying so. Mistaking a sum for the window's size would evict most of the window.
-
-    A real count can be as high, if the app's tools cost as much as the window. Ignoring it is
-    harmless: later reports are accepted once the window has grown.
+    `used_tokens` is the store's own count of the window. `parts` holds the content blocks of the
+    latest answer, which show whether tools were used.
     """
+    # OpenAI's hosted tools, Anthropic's code execution and the AI SDK's `totalUsage` report such
+    # sums without saying so.
     if any(part.kind == HOSTED for part in parts):
         return True
     has_steps = any(part.kind in (RESULT, CALL_AND_RESULT) for part in parts)
+    # A real count can be as high, if the app's tools cost as much as the window. Ignoring it is
+    # harmless: later reports are accepted once the window has grown.
     return has_steps and input_tokens >= SUM_RATIO_MIN * used_tokens
 
 
 def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
-    """Yield the parts of the latest answer, including its tool calls and results, newest message
-    first."""
+    """Yield the content blocks (text, tool calls and tool results) of the latest answer in a
+    window, starting with its newest message."""
     is_answered = False
     for item in newest_first:
         if item.role != "user" or item.is_results_alone():

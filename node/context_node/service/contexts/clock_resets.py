@@ -34,11 +34,12 @@ class ClockResets(Operations):
 
     @write(On.SHARD_LEADER)
     async def reset_clock(self, shard: int, confirmed_ms: int) -> int:
-        """Reset the shard's clock, and the future timestamps of up to `CONTEXTS_PER_CALL` contexts,
-        to the present. Returns the number of contexts; repeat until it is 0.
+        """Repair a shard after a node's clock ran ahead, by moving timestamps from the future back
+        to the present. Handles up to `CONTEXTS_PER_CALL` contexts and returns their number, so call
+        it until it returns 0.
 
-        Raises `Unprocessable` if the caller's time, `confirmed_ms`, disagrees with the node's
-        clock.
+        As a safety check, the caller passes its own time as `confirmed_ms`. Raises `Unprocessable`
+        if the node's clock disagrees.
         """
         replica = await stored_replica(self.shards, shard)
         replica.machine.check_serves()

@@ -63,7 +63,8 @@ from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem
 
 REPLAYED_MAX = 10_000
-"""How many of a conversation's newest messages a policy preview replays at most."""
+"""A policy is previewed by replaying a chat under it. This is the maximum number of messages to
+replay, counted from the newest."""
 
 REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
 """The most bytes of messages that are replayed to preview a policy. It is half of a window's limit,
@@ -76,7 +77,8 @@ thousands of unmatched tool results, would otherwise take minutes."""
 
 @dataclass(kw_only=True, eq=False)
 class Compactions(Operations):
-    """The operations that compact a window on request, or preview a policy."""
+    """The operations that shrink a window at a client's request, or show what a different policy
+    would do to it."""
 
     writes: Writes
     loader: WindowLoader
@@ -172,11 +174,12 @@ class Compactions(Operations):
     @read(On.SHARD_LEADER)
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
         """Show what new settings would do to a chat's window, by replaying the chat under both the
-        current and the new settings. Writes nothing. Raises `Overloaded` after `REPLAY_S`.
+        current and the new settings. Writes nothing. Raises `Overloaded` if it takes over
+        `REPLAY_S` seconds.
 
-        The request may bring sample messages to replay instead of a stored chat. The new settings
-        are then compared with the defaults, and `context_id` only selects the shard that does the
-        work.
+        If the request contains sample messages, they are replayed instead of a stored chat, and the
+        default settings stand in for the current ones. `context_id` then only selects the shard
+        that does the work.
         """
         try:
             async with asyncio.timeout(REPLAY_S), self._replays:
@@ -263,15 +266,17 @@ def _check_replaced_files(
 
 
 async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preamble:
-    """The instructions and tools that a context would have with this configuration."""
+    """Return the system instructions and tool definitions that a context would have under `config`,
+    with their token counts. Those set on the context itself (`own`) override those of its
+    policy."""
     policy = state.policies.get(config.policy.ref or "")
     preamble = own.over(NO_PREAMBLE if policy is None else policy.record.preamble)
     return msgspec.structs.replace(preamble, sizes=await count_preamble(preamble, config.tokenizer))
 
 
 def _as_new(row: StoredMessage, is_pinned: bool) -> NewMessage:
-    """Convert a stored message back into a new one, so that it can be counted under other
-    settings."""
+    """Convert a stored message back into the form in which clients append it, so that its tokens
+    can be counted again under other settings."""
     stored, info = msgspec.json.decode(row.body), info_decoder.decode(row.info)
     # The server adds an overhead for each message, so a total without it came from the client.
     is_given = info.tokens == sum(part.tokens for part in info.parts)
@@ -325,5 +330,6 @@ def _trial(
 
 
 def _messages(items: Iterable[Item]) -> list[Range]:
-    """Return the seqs of the messages among a window's items, as ascending ranges."""
+    """Return the seqs of the original messages in a window, as ascending `(first, last)` ranges.
+    Summaries and other inserted text are skipped."""
     return merged((item.seq, item.seq) for item in items if type(item) is MessageItem)

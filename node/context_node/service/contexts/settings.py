@@ -1,13 +1,13 @@
-"""Changes a context's settings, such as its model, budget and policy. A PUT sets them, and an
-append or a read may override them.
+"""Changes a context's settings, such as its model, budget and policy. They are set with a PUT
+request, and can be overridden by settings sent with an append or a read.
+
+A context stores only one window, which is replaced whenever the settings change (promise W12 in
+docs/promises.md). Concurrent requests therefore take a lock on the leader, so that each gets the
+window for its own settings:
 
     async with settings.lock(context_id):
         if_version = await settings.apply(replica, context_id, call, if_version=if_version)
         ...    # append, and read the window
-
-A context stores only one window, so the command that changes the settings also replaces the window
-(W12). Requests that change settings or rely on them hold a lock on the leader, so each gets the
-window for its own settings.
 """
 
 import asyncio
@@ -74,7 +74,8 @@ _NON_WINDOW_FIELDS = dict.fromkeys(("metadata", "default_metadata", "retention",
 
 @dataclass(kw_only=True, eq=False)
 class ContextSettings:
-    """Changes the settings of the contexts that this node leads. Methods raise an `ApiError`."""
+    """Changes a context's settings, such as its model and budget. Must run on the leader of the
+    context's shard. Failures are raised as `ApiError`."""
 
     proposer: Proposer
     withdrawals: Withdrawals
@@ -86,13 +87,13 @@ class ContextSettings:
     _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     def lock(self, context_id: str) -> asyncio.Lock:
-        """Return the lock on a context's settings. Hold it from `apply` until the window has been
-        read."""
+        """Return the lock that keeps other requests from changing a context's settings. Take it
+        before applying a request's settings, and hold it until that request has read its window."""
         return self._locks.setdefault(context_id, asyncio.Lock())
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
-        """Build the command that stores these settings. Token counts and the new window are added
-        later."""
+        """Build the Raft command that stores the settings in `request`. The command is not ready to
+        propose yet: it still lacks the token counts and the window for those settings."""
         check_numbers(
             None if request.token_budget == FOLLOW_POLICY else request.token_budget,
             request.trigger_ratio,
@@ -121,8 +122,8 @@ class ContextSettings:
         )
 
     async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
-        """Create a context or change its own settings. Returns whether it is a new one. A request
-        that changes nothing writes nothing."""
+        """Create a context, or update its settings. Returns True if the context was created.
+        Nothing is written if it already has these settings."""
         if request.token_budget == FOLLOW_POLICY:
             await replica.read_barrier()
             request = _with_own_model(replica, context_id, request)
@@ -151,8 +152,8 @@ class ContextSettings:
         call: CallSettings | None,
         read: ReadWindow | None = None,
     ) -> bool:
-        """Return whether the context exists and already has the settings in `call`, if any are
-        given."""
+        """Return whether the context exists and already has the settings that a client sent with
+        its request (`call`). If the client sent none, the context only has to exist."""
         if (context := replica.context(context_id)) is None:
             return False
         if call is None or _has_hash(context, call, read):
@@ -219,8 +220,8 @@ class ContextSettings:
     async def _prepared(
         self, replica: Replica, command: PutConfig, request: PutContext
     ) -> PutConfig:
-        """Complete a settings command with the token counts and the window that the new settings
-        need."""
+        """Complete a Raft command that changes a context's settings. This counts the tokens of the
+        new instructions and tools, and adapts the window to the new settings."""
         state, context = replica.machine, replica.context(command.context_id)
         if context is None:
             # The empty basis matches no context, so the command is retried if another request
@@ -251,12 +252,12 @@ class ContextSettings:
         own: Preamble,
         replaces_counts: bool,
     ) -> PutConfig:
-        """Add to a settings command what the window needs under the new settings: a rebuild from
-        the history (say, for a larger budget), or just new token counts. The rebuild is skipped if
-        it needs the archive and the archive is down.
+        """Adapt a context's window to the new settings in `config`, and return `command` with the
+        result attached. For example, a larger budget brings older messages back, and another model
+        needs new token counts.
 
-        `own` is the context's new instructions and tools. With `replaces_counts`, token counts that
-        clients supplied are replaced too.
+        `own` holds the context's new instructions and tools. If `replaces_counts` is true, token
+        counts that clients supplied are recomputed too.
         """
         state, meta = replica.machine, replica.machine.live_meta(context).copy()
         old_tools = tools_in_force(replica, meta.config, context.preamble.tools)
@@ -283,6 +284,7 @@ class ContextSettings:
             recounts = await self.preparer.recount(*counting)
             needs_refill = may_refill and await _exceeds(window, plan, recounts)
         if needs_refill:
+            # If the old messages are in the archive and it is down, go on without the rebuild.
             with suppress(ArchiveUnavailable):
                 head = await self.loader.window_at(replica, context, meta, meta.head_seq, own)
                 return replace(command, head=head, recounts=() if is_recounted else None)
@@ -292,8 +294,11 @@ class ContextSettings:
 
 
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """Add the context's model to a request that clears its budget, so that the model's default
-    budget can be looked up. Raises `Unprocessable` until an upgrade from 0.2 is finalized."""
+    """Prepare a request that resets a context's token budget to the default. The default can depend
+    on the model, so this returns the request with the context's current model filled in.
+
+    Raises `Unprocessable` while the cluster is still upgrading from release 0.2.
+    """
     if has_previous_rules(replica):
         raise Unprocessable(
             "follow_policy needs a finalized upgrade. Run `contextstore cluster finalize` first.",
@@ -310,14 +315,15 @@ def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> P
 
 
 def _check_room_for_default(config: Config, preamble: Preamble) -> None:
-    """Raise `Unprocessable` if the cluster's default policy has changed, and the instructions and
-    tools now fill a context's whole token budget. The error names that policy, because the caller
-    has changed nothing and would not know the cause."""
+    """Check that a context still has room for messages after the cluster's default policy has
+    changed. Raises `Unprocessable` if the instructions and tools (`preamble`) now fill the whole
+    token budget."""
     if (
         config.follows_default
         and config.policy.ref
         and preamble.sizes.tokens >= config.token_budget
     ):
+        # Name the policy, because the caller has changed nothing and would not know the cause.
         raise Unprocessable(
             f"Under the new default policy {config.policy.ref!r}, the instructions and tools take"
             f" {preamble.sizes.tokens} tokens of this context's budget of {config.token_budget}."
@@ -334,18 +340,22 @@ def settings_needed() -> SettingsNeeded:
 
 
 def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
-    """Return whether the hash that a client sent for its settings shows that the context already
-    has them. Returns False if the budget must still be raised for a larger model named in
-    `read`."""
+    """Return whether a context already has the settings that a request asks for, judging only by
+    their hash. Clients send this hash to avoid repeating long instructions and tools in every
+    request."""
     meta = context.meta
     if not call.hash or call.hash != meta.settings_hash:
         return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
+    # Even with the same hash, the budget must be raised if the read names a larger model.
     return meta.config.has_own_budget or _model_budget(read) <= meta.config.token_budget
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
-    """Return the client's settings hash with the model named in `read` appended. The context stores
-    this value when it adopts that model instead of the one in the client's settings."""
+    """Append a model's name to the hash that identifies a client's settings.
+
+    A client may request a window for a larger model than its settings name. The context then
+    switches to that model, and stores this combined value to recognize the same request next time.
+    """
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 
 
@@ -356,20 +366,18 @@ def _model_budget(read: ReadWindow | None) -> int:
 
 
 def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
-    """Adjust the settings sent with a request, so that the token budget suits the model that will
-    get the window.
-
-    If no budget was set explicitly and `read` names a larger model, the settings switch to that
-    model. If the context's explicit budget is too large for the request's model, it is lowered.
-    """
+    """Return the settings in `request`, adjusted so that the token budget suits the model that will
+    receive the window. A budget that the request sets explicitly is never changed."""
     own = context and (context.meta.overridden or context.meta.config)
     if request.token_budget is not None:
         return request
+    # Without an explicit budget, switch to the read's model if it allows a larger window.
     if read is not None and read.model and not (own and own.has_own_budget):
         named = request.model_family or request.model
         budget = model_profile(named).budget_tokens if named else own.token_budget if own else 0
         if _model_budget(read) > budget:
             return replace(request, model=read.model, model_family=read.model_family)
+    # Lower the context's explicit budget if it is too large for the request's model.
     if own and own.own_budget and request.model not in (None, own.model, own.alias):
         budget = model_profile(request.model_family or request.model or "").window_tokens_max
         if 0 < budget < own.token_budget:
@@ -404,7 +412,7 @@ def _preamble_after(
 
 
 def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) -> bool:
-    """Whether the context has these settings already."""
+    """Return whether the context already has all the settings that `command` would store."""
     context = replica.context(command.context_id)
     if context is None or request.recount:
         return False

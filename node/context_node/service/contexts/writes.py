@@ -1,8 +1,8 @@
 """Handles the writes to a context other than appends, such as deleting it or pinning a message.
 
-Each request is validated (S1), and then proposed as a command in the Raft log. Token counts,
-digests and times go into the command, so that a replica needs nothing but the log to apply it (W5).
-The response reports what the command did when it was applied.
+Each request is validated, and then proposed as a command in the Raft log. The leader puts token
+counts, hashes and the current time into the command, so that every replica applies it with the same
+result. That result becomes the response. See promises S1 and W5 in docs/promises.md.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -85,8 +85,9 @@ GENERATED_ID_BYTES = 30
 
 @dataclass(kw_only=True, eq=False)
 class Writes(Operations):
-    """The write operations on contexts, except `Appends`. Each raises an `ApiError`;
-    `OutcomeUnknown` means that the write may still take effect."""
+    """The operations that change a context without appending to it, such as deleting it or pinning
+    a message. Failures are raised as `ApiError`. After `OutcomeUnknown`, the write may still take
+    effect."""
 
     withdrawals: Withdrawals
     loader: WindowLoader
@@ -110,16 +111,20 @@ class Writes(Operations):
         return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
 
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
-        """Generate a context id that starts with `prefix` and sorts by time. With an idempotency
-        `key`, derive it from that key and the API key's id (`owner`) instead, so that a retry gets
-        the same id."""
+        """Generate an id for a new context, starting with `prefix`.
+
+        Normally the id is random, and sorts by creation time. If the request has an idempotency
+        `key`, the id is a hash of that key and `owner` (the id of the caller's API key), so that a
+        retry gets the same id.
+        """
         if key is None:
             return prefix + random_id(self.now_ms(), self.random_bytes(10))
         return prefix + derived_id(owner, key)
 
     @write(On.SHARD_LEADER)
     async def patch_metadata(self, context_id: str, request: PatchMetadata) -> ContextView:
-        """Merge a patch into the metadata (RFC 7396)."""
+        """Apply a JSON merge patch (RFC 7396) to a context's metadata, and return the updated
+        context."""
         replica = self.shards.replica_for(context_id)
         patch = encode_json(request.patch)
         command = PatchMetadataCommand(
@@ -193,8 +198,8 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def purge_context(self, context_id: str, actor: Actor = NO_ACTOR) -> None:
-        """Erase a context permanently. When this returns, reads no longer find it; its bytes are
-        removed from the files soon after."""
+        """Erase a context permanently. Reads no longer find it once this returns, and its data is
+        removed from the disks soon after."""
         replica = self.shards.replica_for(context_id)
         async with self.withdrawing(context_id):
             accepted(await replica.propose(self.purge_command(replica, context_id, actor)))
@@ -233,8 +238,8 @@ class Writes(Operations):
         """Choose the branch on which a chat continues, for example to go back to an answer from
         before a regeneration.
 
-        Raises `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `VersionConflict`
-        if `if_version` or `if_seq` does not match.
+        Raises `VersionConflict` if the request's `if_version` or `if_seq` precondition fails. May
+        also raise `MessageNotFound`, `ContextTombstoned` or `ArchiveUnavailable`.
         """
         return await self.proposer.repeat(context_id, lambda: self._switch(context_id, request))
 
@@ -261,10 +266,12 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def hide(self, context_id: str, seq: int, hidden: bool) -> Rewritten:
-        """Hide a message and the results of its tool calls from the model, or show them again.
+        """Hide a message from the model, along with the results of its tool calls. With
+        `hidden=False`, show them again.
 
-        Raises `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `Unprocessable` if
-        the context has too many separate ranges of hidden messages (`RANGES_MAX`).
+        Raises `Unprocessable` if the context has too many separate ranges of hidden messages
+        (`RANGES_MAX`). May also raise `MessageNotFound`, `ContextTombstoned` or
+        `ArchiveUnavailable`.
         """
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:
@@ -285,8 +292,8 @@ class Writes(Operations):
     async def clear(
         self, context_id: str, through: MessageName | None, key: str | None = None
     ) -> Rewritten:
-        """Give the model a fresh start: hide all messages up to `through` (by default the newest),
-        except the leading system messages.
+        """Give the model a fresh start, by hiding all messages up to `through` from it. `through`
+        defaults to the newest message. System messages at the start of the chat stay visible.
 
         Each call replaces the previous call's cut-off, so `through=0` shows the messages again.
         Raises the same errors as `hide`.
@@ -327,9 +334,11 @@ class Writes(Operations):
 
 
 async def purge_all(replica: Replica, commands: Sequence[Purge]) -> list[str]:
-    """Propose several purges in one shard, and return the ids that were purged. Contexts that are
-    already gone or fail a precondition are skipped. Any other `ApiError` is raised after all
-    proposals have finished."""
+    """Permanently erase several contexts of one shard, and return the ids of those erased.
+
+    A context is skipped if it is already gone or fails its command's precondition. Any other
+    `ApiError` is raised after all commands have finished.
+    """
 
     async def purge(command: Purge) -> bool:
         try:
@@ -360,7 +369,8 @@ def _base32(number: int, length: int) -> str:
 
 
 def random_id(now_ms: int, random_bytes: bytes) -> str:
-    """An id that sorts by time: 48 bits of milliseconds, then 80 random bits."""
+    """Build a context id that sorts by creation time, from a 48-bit timestamp and 80 random
+    bits."""
     return f"ctx_{_base32(now_ms, 10)}{_base32(int.from_bytes(random_bytes, 'big'), 16)}"
 
 

@@ -1,1 +1,1 @@
-"""Stores and serves the files of messages."""
+"""Stores and serves the files attached to messages, such as images and PDFs."""

@@ -20,8 +20,11 @@ check transfers no data."""
 
 
 def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
-    """Open the object storage at `url`. Files in `credentials_dir`, such as `AWS_ACCESS_KEY_ID`,
-    override the environment variables of the same names. Raises `BackupRefused`."""
+    """Open the object storage at `url`, or raise `BackupRefused` if it is misconfigured.
+
+    Credentials come from environment variables such as `AWS_ACCESS_KEY_ID`. A file of the same name
+    in `credentials_dir` takes precedence.
+    """
     if credentials_dir is None:
         return open_destination(url, os.environ)
     try:
@@ -43,8 +46,9 @@ def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
 
 
 class BucketWatch:
-    """Checks regularly that the object storage works, and reports the result in `health`. The
-    checks only read, so failed writes are learned from the callback `write_error`."""
+    """Checks regularly that the object storage for attached files can be read, and reports the
+    result in `health`. It also reports failed writes, which it gets from the `write_error`
+    callback."""
 
     def __init__(
         self,

@@ -1,16 +1,17 @@
-"""Stores and reads the files attached to messages. Stored messages hold only placeholders (stubs).
+"""Stores and reads the files attached to messages. A stored message holds only a placeholder (a
+*stub*) for each file.
 
     async with service.files.upload(context_id, {digest: content}):
         await service.appends.append(context_id, request)  # its messages name the files
     async for piece in await service.files.inline_files([(context_id, json)], keys):
         ...  # the JSON, with the contents of files in place of their stubs
 
-An upload goes through the shard's log in chunks, throttled so that it does not delay other writes.
-Reads come from memory, the state database, or the object storage at `files_url`. Responses are
-streamed, so only a few pieces of a file are in memory at a time, and none is cached.
+An upload goes through the shard's Raft log in chunks, throttled so that it does not delay other
+writes. Reads come from memory, the shard's SQLite database, or the object storage at `files_url`.
+Files are streamed to the client piece by piece, and are never cached.
 
-Reading a corrupt file raises `Unavailable`; see `is_corrupt_file`. The shard's leader remembers the
-file, and lets the next upload of the same content repair it.
+Reading a corrupt file raises `Unavailable` (see `is_corrupt_file`). Uploading the same content
+again repairs the file.
 """
 
 import asyncio
@@ -65,8 +66,8 @@ from context_windows.window.items import FileRef
 logger = logging.getLogger("contextstore.files")
 
 UNSTORED_BYTES_MAX = 4 << 20
-"""A file upload pauses when its shard holds more than this many bytes of changes in memory, until
-they are written to the database."""
+"""Limits the memory used by file uploads. If a shard has more than this many bytes waiting to be
+written to its database, uploads pause until they are written."""
 
 SENT_BYTES = 4 * CHUNK_BYTES
 """How many bytes of an upload are sent to the leader in one call."""
@@ -81,11 +82,12 @@ AHEAD_FILES_MAX = 4
 latency."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
-"""The most bytes of attached files, in base64, that are sent to a webhook along with the messages
-to summarize. If the files are larger, the webhook gets only references to them."""
+"""The size limit for attached files, in base64, when messages are sent to a summarizing webhook.
+Above this total, the webhook gets references to the files instead of their contents."""
 
 CORRUPT_FILES_MAX = 10_000
-"""The most corrupt files that a node remembers. Beyond this, it forgets the oldest."""
+"""The maximum length of a node's list of corrupt files. When the list is full, its oldest entry is
+dropped."""
 
 _messages = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
@@ -99,11 +101,13 @@ class Files(Operations):
 
     bucket: Destination | None
     upload_bytes_per_second: int
-    """Rate at which the node proposes chunks of files, for all uploads and shards together."""
+    """The node's rate limit for writing uploaded files to the Raft logs, shared by all uploads and
+    shards."""
     random_bytes: Callable[[int], bytes]
     corrupt: dict[tuple[int, bytes], Span] = field(default_factory=dict)
-    """The corrupt byte ranges that this node has found as a leader, keyed by shard and file digest.
-    `FileScrub` removes an entry once the file is repaired."""
+    """The corrupt files that this node has found, as a map from `(shard, SHA-256 digest)` to the
+    damaged byte range. Only a shard's leader adds entries, and they are removed once the file is
+    repaired."""
     _next_chunk_at_s: float = 0.0
 
     @asynccontextmanager
@@ -142,8 +146,8 @@ class Files(Operations):
 
     @read(On.SHARD_LEADER)
     async def files_to_send(self, context_id: str, digests: Sequence[bytes]) -> list[bytes]:
-        """Return the digests that need an upload, because the context lacks the file or it is
-        corrupt."""
+        """Given the SHA-256 digests of some files, return those that must be uploaded because the
+        context has no intact copy of the file."""
         held = {file.digest for file in await self.find_files(context_id, digests)}
         shard = shard_for(context_id, self.shards.count)
         return [one for one in digests if one not in held or (shard, one) in self.corrupt]
@@ -165,8 +169,9 @@ class Files(Operations):
     async def file_pieces(
         self, context_id: str, digest: bytes, start: int = 0, stop: int | None = None
     ) -> AsyncIterator[bytes]:
-        """The bytes [start, stop) of a file of a context, in pieces of at most `PIECE_BYTES`.
-        `stop` may be beyond its end. Raises `FileNotFound` and `Unavailable`."""
+        """Yield the bytes [start, stop) of an attached file, in pieces of at most `PIECE_BYTES`.
+        `stop` may lie past the end of the file. Raises `FileNotFound` or `Unavailable` if the file
+        cannot be read."""
         while stop is None or start < stop:
             size = PIECE_BYTES if stop is None else min(PIECE_BYTES, stop - start)
             piece = await self.file_piece(context_id, digest, start, size)
@@ -178,7 +183,7 @@ class Files(Operations):
 
     @read(On.SHARD_REPLICA)
     async def file_piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
-        """At most `size` bytes of a file from `start` on."""
+        """Read up to `size` bytes of an attached file, beginning at offset `start`."""
         try:
             return await self._piece(context_id, digest, start, size)
         except Unavailable as error:
@@ -209,8 +214,11 @@ class Files(Operations):
         raise file_not_found(digest)
 
     async def read_span(self, replica: Replica, span: Span) -> bytes | None:
-        """Read a byte range of a file, or return None if the file is gone. Raises `Unavailable` if
-        the bytes are corrupt; a leader then also logs the file and adds it to `corrupt`."""
+        """Read a byte range of an attached file, or return None if the file has been deleted.
+
+        Raises `Unavailable` if the bytes are corrupt. On the shard's leader, the file is then also
+        logged and listed for repair.
+        """
         try:
             return await read_content(replica, self.bucket, span)
         except Unavailable as error:
@@ -230,11 +238,16 @@ class Files(Operations):
     async def inline_files(
         self, pieces: Iterable[tuple[str, bytes]], keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """Stream JSON with its file placeholders replaced by the files' contents.
+        """Stream the JSON of stored messages, replacing each file's placeholder with the file's
+        content.
 
-        `pieces` are pairs of a context id and JSON. Only placeholders with one of the `keys` are
-        replaced. Raises `Unavailable` if the first files cannot be read; for later files, the
-        iterator raises an `ApiError`.
+        Raises `Unavailable` if one of the first files cannot be read. For later files, the iterator
+        raises an `ApiError`.
+
+        Args:
+            pieces: The JSON to send, as `(context id, JSON)` pairs.
+            keys: The secrets that mark real placeholders. Text that merely looks like a
+                placeholder has none of them, and is left alone.
         """
         groups = _groups(
             each if isinstance(each, bytes) else (context_id, each)
@@ -248,8 +261,12 @@ class Files(Operations):
     async def inline_in_chunks(
         self, context_id: str, json: bytes, keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """Stream JSON with its files inlined, holding only one chunk in memory. This is slower than
-        `inline_files`. The iterator raises `FileNotFound` and `Unavailable`."""
+        """Stream the JSON of stored messages, replacing each file's placeholder with the file's
+        content. This is a slower version of `inline_files` that holds only one small chunk in
+        memory.
+
+        Raises `FileNotFound` or `Unavailable` during iteration if a file cannot be read.
+        """
         for piece in split_at_stubs(json, keys):
             if isinstance(piece, bytes):
                 yield piece
@@ -264,8 +281,9 @@ class Files(Operations):
             yield speller.end()
 
     async def with_files(self, context_id: str, messages: bytes) -> bytes:
-        """Return a JSON array of stored messages with their files inlined, or as references if they
-        exceed `RANGE_FILE_BYTES_MAX`. Raises an `ApiError` if a file cannot be read."""
+        """Insert the contents of attached files into `messages`, a JSON array of stored messages.
+        If the files total more than `RANGE_FILE_BYTES_MAX`, insert references to them instead.
+        Raises an `ApiError` if a file cannot be read."""
         if not may_have_files(messages):
             return messages
         keys = file_keys(map(bytes, _messages(messages)))
@@ -300,7 +318,8 @@ class Files(Operations):
         yield speller.end()
 
     async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
-        """Read the first `PIECE_BYTES` of each file in the group, concurrently."""
+        """Prefetch the first `PIECE_BYTES` of each file in `group`, a section of a response that
+        mixes JSON text and attached files."""
         files = [piece for piece in group if not isinstance(piece, bytes)]
         reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
         try:
@@ -313,7 +332,8 @@ class Files(Operations):
     async def _send_chunks(
         self, context_id: str, upload: bytes, digest: bytes, content: bytes, start: int
     ) -> None:
-        """Add the bytes [start, start + `SENT_BYTES`) of a content to an upload."""
+        """Send the shard's leader up to `SENT_BYTES` of a file that is being uploaded, beginning at
+        offset `start`. Retries after temporary failures."""
         data = content[start : start + SENT_BYTES]
         for tries_left in reversed(range(SEND_TRIES)):
             try:
@@ -332,12 +352,13 @@ class Files(Operations):
     async def store_chunks(
         self, context_id: str, upload: bytes, digest: bytes, size: int, start: int, data: bytes
     ) -> None:
-        """Add `data` at offset `start` to the upload of a file of `size` bytes. Idempotent. The
-        chunks are pipelined, because waiting for each commit is slow between zones."""
+        """Write one section of an uploaded file to the shard's Raft log. `data` begins at offset
+        `start`, and `size` is the length of the whole file. Safe to retry."""
         replica = self.shards.replica_for(context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
             await replica.flusher.stored()
+        # The chunks are pipelined, because waiting for each commit is slow between zones.
         results = []
         try:
             for _, number, chunk in split_chunks(digest, start, data):
@@ -362,9 +383,9 @@ class Files(Operations):
 
     @read(On.SHARD_REPLICA)
     async def cancel_forks(self, shard: int, source_ids: list[str]) -> None:
-        """Abort the forks (copies) of the contexts `source_ids` that are still being written to
-        this shard. They then start over, and so do not keep text that was just erased from their
-        source."""
+        """Abort any unfinished copying (forking) of the contexts `source_ids` into this shard. Call
+        this after erasing text from those contexts, so that the copies start over without that
+        text."""
         replica = self.shards.replica(shard)
         await replica.read_barrier()
         for name, load in list(replica.machine.uploads.items()):
@@ -379,15 +400,16 @@ class Files(Operations):
 
 
 def file_not_found(digest: bytes) -> FileNotFound:
-    """The error for a file that a context does not have."""
+    """Build the error for a request for a file that none of the context's messages has attached."""
     return FileNotFound(
         "No message of this context has a file with this SHA-256.", sha256=digest.hex()
     )
 
 
 def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:
-    """Split a response's JSON pieces and files into groups with at most `AHEAD_FILES_MAX` files
-    each. Always yields at least one group."""
+    """Split a response, given as a sequence of JSON text and attached files, into groups whose
+    files are prefetched together. Each group has at most `AHEAD_FILES_MAX` files, and there is
+    always at least one group."""
     group: list[_Piece] = []
     count = 0
     for piece in pieces:

@@ -1,8 +1,8 @@
-"""Reads the object storage of files in the background, so that a corrupt file is found while a
-backup or its sender still has the content.
+"""Checks the attached files in object storage for corruption, in the background. The aim is to find
+damage while the file can still be restored from a backup or uploaded again.
 
-All replicas of a shard share its objects, so only the leader reads them. Shards and files are read
-from a random position on, so that a node that often restarts does not always miss the same ones.
+A shard's replicas share one copy of each file, so only the leader checks it. Each pass starts at a
+random file, so that a node that often restarts does not always miss the same ones.
 """
 
 import asyncio
@@ -24,13 +24,14 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.files")
 
 RECHECK_S = 30.0
-"""Interval at which the corrupt files are read again, to notice their repair or removal."""
+"""How often files known to be corrupt are read again, to see whether they have been repaired or
+deleted."""
 
 
 @dataclass(eq=False)
 class FileScrub:
-    """Checks stored files for corruption, and keeps `files.corrupt` up to date. Run both `run` and
-    `run_rechecks`."""
+    """Checks the attached files in object storage for corruption. It needs two background tasks:
+    `run` finds corrupt files, and `run_rechecks` notices when they are repaired."""
 
     shards: ShardDirectory
     files: Files

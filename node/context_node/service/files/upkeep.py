@@ -1,13 +1,12 @@
-"""Background work for files: ends abandoned uploads, and moves files to the object storage.
+"""Background work for attached files: ends abandoned uploads, and moves files to object storage.
 
-Files always arrive through the Raft log. The shard's leader then copies each to the object storage
-and commits its name, and only then do replicas delete their chunks. So an append never waits for
-the object storage, and a broken upload never reaches it.
+A new file is first replicated through the Raft log. The shard's leader later copies it to object
+storage, and commits the object's name. Only then do the replicas delete their own copies. So an
+append never waits for object storage, and incomplete uploads never end up there.
 
-An object is named CLUSTER/SHARD/SHA256-TERM-RANDOM. No name is used twice, so a former leader's
-late delete never hits an object that is needed again.
-
-Invariant: an object is deleted only if the log will never need it.
+Objects are named `CLUSTER/SHARD/SHA256-TERM-RANDOM`. No name is used twice, so a delayed delete
+from a former leader cannot remove a newer upload of the same file. An object is deleted only when
+no present or future log entry can need it.
 """
 
 import asyncio
@@ -45,9 +44,7 @@ memory."""
 
 SECOND_SEARCH_S = 120.0
 SEARCH_INTERVAL_S = 3_600.0
-"""How often a shard's leader searches the object storage for objects that nothing refers to. A new
-leader searches at once, and again after `SECOND_SEARCH_S`, in case the previous leader was still
-uploading."""
+"""How often a shard's leader looks for unused files in object storage, to delete them."""
 
 
 _NAME: Final = re.compile(r".*/(?P<digest>[0-9a-f]{64})-(?P<term>[0-9]+)-[0-9a-f]+\Z")
@@ -83,21 +80,21 @@ class IdleUploads:
 
 @dataclass(slots=True)
 class _Led:
-    """A leader's progress, in one shard and Raft term, in moving files to the object storage and
-    deleting unused objects there."""
+    """Tracks the object storage housekeeping for one shard that this node leads: moving new files
+    there, and deleting unused ones. It is reset in each Raft term."""
 
     term: int
     search_at_s: float = 0.0
     searches: int = 0
     moved_index: int = 0
-    """The Raft log index at which all of the shard's files were last found to be in the object
-    storage. There is no need to look again until the database has advanced."""
+    """The Raft log index at which the shard last had no files waiting to be moved to object
+    storage. Until the log advances, there is no need to look for more."""
 
 
 @dataclass(eq=False)
 class FileMover:
-    """Moves files from the state databases to the object storage, and deletes unreferenced
-    objects."""
+    """Moves attached files from the shards' SQLite databases to object storage, and deletes them
+    there when no message refers to them any more."""
 
     shards: ShardDirectory
     bucket: Destination
@@ -105,7 +102,8 @@ class FileMover:
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
     error: BackupError | None = None
-    """The object storage's error from the latest pass over the shards; None if it worked."""
+    """The error that the object storage returned during the latest attempt to move or delete files,
+    or None if there was none."""
     _led: dict[int, _Led] = field(default_factory=dict)
     _round: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -156,6 +154,7 @@ class FileMover:
             led = self._led[replica.shard] = _Led(term)
         if (now_s := asyncio.get_running_loop().time()) >= led.search_at_s:
             await self._delete_orphans(replica, term)
+            # A new leader searches again soon, in case the previous leader was still uploading.
             led.search_at_s = now_s + (SEARCH_INTERVAL_S if led.searches else SECOND_SEARCH_S)
             led.searches += 1
         if led.moved_index != replica.flusher.stored_index:
@@ -201,7 +200,9 @@ class FileMover:
         return True
 
     async def _delete_orphans(self, replica: Replica, term: int) -> None:
-        """Delete the shard's unreferenced objects from this and earlier Raft terms."""
+        """Delete the shard's files in object storage that nothing refers to. Files written in a
+        Raft term later than `term` are left alone, because a newer leader may be about to use
+        them."""
         # This no-op is a barrier. An object's name is proposed only in its own term, so none of
         # these names can be committed after it.
         accepted(await replica.propose(EndUpload(self.now_ms(), b"", "")))

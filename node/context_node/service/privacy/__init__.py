@@ -1,1 +1,2 @@
-"""Erasing messages and users, retention, and the audit trail."""
+"""Erases messages and users' data, deletes chats when their retention period ends, and keeps the
+audit trail."""

@@ -44,11 +44,15 @@ class AuditPage(NamedTuple):
 
 @dataclass(kw_only=True, eq=False)
 class Audit(Operations):
-    """The operations of the audit trail."""
+    """Records events in the audit trail, and lists them."""
 
     async def record_call(self, event: AuditEvent) -> None:
-        """Log an audited API call, and try to store it in the audit trail. This never fails,
-        because administrators must be able to repair a cluster that has lost its quorum."""
+        """Write an audit event for an API call to the node's log output, and try to store it in the
+        replicated audit trail too.
+
+        A failure to store it is only logged. Otherwise administrators could not make the calls that
+        repair a cluster without a quorum.
+        """
         log_event(event)
         try:
             async with asyncio.timeout(STORE_TIMEOUT_S):
@@ -62,7 +66,7 @@ class Audit(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def note_call(self, event: AuditEvent) -> None:
-        """Store an audit event in the system Raft group."""
+        """Store an audit event in the Raft group that holds cluster-wide data."""
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(NoteCall(self.now_ms(), event)))
 
@@ -89,8 +93,12 @@ class Audit(Operations):
     async def shard_audit(
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
-        """Return one shard's matching audit events: first its own, then those restored from a
-        backup, each newest first."""
+        """Return one shard's audit events that match `wanted` and precede the cursor `before`,
+        which is `(time in ms, event number)`.
+
+        The result has up to `limit` events recorded in this cluster, followed by up to `limit`
+        events restored from a backup. Each group is sorted newest first.
+        """
         replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:
             await replica.flusher.stored()

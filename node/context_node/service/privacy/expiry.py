@@ -1,13 +1,9 @@
-"""Purges the contexts that have been idle for longer than their retention period, and deletes
-expired idempotency keys.
+"""Permanently deletes contexts that have been idle for longer than their retention period, and
+idempotency keys that have expired.
 
-Each shard's leader finds candidates in its own database, without any Raft traffic. Expiry is
-checked again when the purge is applied, so a context that was just written to survives. Nothing is
-deleted until the clocks of a majority of the nodes agree that it is due.
-
-Contexts with their own retention period are found through an index. For a period set on the cluster
-or on a policy, the leader walks through the contexts in order of their last write, and remembers
-how far it got.
+Each shard's leader looks for expired contexts in its own database, and proposes their deletion.
+Expiry is checked again when that command is applied, so a context that was just written to
+survives. To guard against a wrong clock, a majority of the nodes must agree that the time has come.
 """
 
 import asyncio
@@ -44,7 +40,8 @@ CONTEXTS_PER_STEP = 100
 KEYS_PER_STEP = 2_000
 
 KEY_SCANS_PER_TTL = 24
-"""How many times a shard is scanned for expired idempotency keys during one key's lifetime."""
+"""How often a shard is scanned for expired idempotency keys, as the number of scans per key
+lifetime. With a lifetime of one day, 24 means once an hour."""
 
 FIRST_KEY_SCAN_S = 60.0
 """The longest that a new leader waits before it first scans for expired idempotency keys."""
@@ -60,13 +57,14 @@ class _Progress:
     key_scan_at_s: float
     """When the next scan for expired idempotency keys is due, on the event loop's clock."""
     key_ordinal: int = 0
-    """The internal number of the context at which the scan of idempotency keys continues."""
+    """Expired idempotency keys are deleted in batches, going through a shard's contexts in order of
+    their internal numbers. This is the number at which the next batch starts."""
     settings: object = None
-    """The retention settings with which the scan for expired contexts began. When they change, the
-    scan starts over."""
+    """The retention settings that applied when the leader last looked for expired contexts. If they
+    have changed since, all contexts must be checked again."""
     cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
-    """How far the scan for expired contexts has got: for each retention period in milliseconds, the
-    last context that was checked."""
+    """Where to resume looking for expired contexts. Maps each retention period in use, in
+    milliseconds, to the last context checked against that period."""
 
 
 @dataclass(eq=False)
@@ -136,8 +134,11 @@ class Expiry:
         if progress.settings != settings:
             progress.settings, progress.cursors = settings, {}
 
+        # Contexts with their own retention period are found through an index.
         rows = expiry.expired_by_own(replica.store, now_ms, state.held_at_ms, CONTEXTS_PER_STEP)
         has_more = await self._purge(replica, rows, now_ms) == CONTEXTS_PER_STEP
+        # For a period set on the cluster or on a policy, walk through the contexts in order of
+        # their last write, and remember how far the walk got.
         for duration_ms in sorted(durations):
             if state.held_until_ms(duration_ms) > now_ms:
                 continue
@@ -155,17 +156,21 @@ class Expiry:
         return min(self.clock.now_ms(), self.clock.passed_ms())
 
     async def _watch(self, replica: Replica, is_used: bool) -> None:
-        """Write the current time and the cluster's default retention period to a shard's Raft log,
-        so that all replicas agree on what has expired. Does so every `WATCH_MS` and when the
-        default changes. `is_used` says whether any retention period is set."""
+        """Periodically write the current time and the cluster's default retention period to a
+        shard's Raft log, so that all replicas agree on which contexts have expired.
+
+        `is_used` says whether a retention period is set anywhere: on the cluster, a policy or a
+        context.
+        """
         state, now_ms = replica.machine.retention, self.clock.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS
         if is_due or state.default != self.default:
             accepted(await replica.propose(WatchRetention(now_ms, self.default, is_used)))
 
     async def _purge(self, replica: Replica, rows: Sequence[ContextRow], now_ms: int) -> int:
-        """Purge the expired contexts among `rows`, and return how many purges were proposed. Raises
-        an `ApiError` if any may have failed."""
+        """Permanently delete those of the given contexts whose retention period has ended, and
+        return how many deletions were proposed to Raft. Raises an `ApiError` if a deletion fails or
+        its outcome is unknown."""
         commands = []
         for row in rows:
             meta = read_meta(row.record)

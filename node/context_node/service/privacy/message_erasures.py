@@ -1,5 +1,9 @@
-"""Erases a single message, and the messages that name it as their source, such as a fact remembered
-from it. Also lists the forks (copies of the chat) that may still contain the message."""
+"""Erases a single message from a chat.
+
+An app can mark a message as *derived* from others, such as a fact that it extracted from them.
+Derived messages are erased along with their source. Copies of the chat (forks) are not changed, but
+can be listed so that the client can erase the message there too.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -51,21 +55,21 @@ from context_node.storage.errors import StorageError
 from context_windows.window.items import Item
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0
-"""After a message is erased, the response lists the forks of the chat that may still contain it.
-These are the most forks to list, and the timeout for finding them."""
+"""After a message is erased, the response lists the copies (forks) of the chat that may still
+contain it. These are the maximum length of that list, and the timeout for finding the copies."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
-"""An erased message must also be removed from the context's stored past windows. If there are at
-least this many of them, that work is split over several Raft commands."""
+"""A context keeps earlier versions of its window, and an erased message must be removed from those
+too. With at least this many versions, the work is split over several Raft commands."""
 
 READ_BYTES = 1 << 20
-"""How many bytes of history are read at a time when looking for messages that were made from an
-erased message."""
+"""When a message is erased, the history is scanned for messages that name it as their source, to
+erase them too. This is how many bytes that scan reads at a time."""
 
 
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
-    """The result of erasing a message: the context's new version, and the seqs of the messages that
-    were erased too because they were made from it."""
+    """The result of erasing a message. `version` is the context's new version. `derived` lists the
+    seqs of other messages that were erased with it, because they name it as their source."""
 
     version: int
     derived: list[int]
@@ -73,7 +77,7 @@ class Erasing(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(kw_only=True, eq=False)
 class MessageErasures(Operations):
-    """The erasure of single messages."""
+    """The operations that permanently erase individual messages from a chat."""
 
     files: Files
     lists: Lists
@@ -84,11 +88,12 @@ class MessageErasures(Operations):
 
     @write(On.SHARD_LEADER)
     async def erase_message(self, context_id: str, seq: int, actor: Actor = NO_ACTOR) -> Erasing:
-        """Erase a message's content, leaving a tombstone. Once this returns, no read of this
-        context shows the text; it leaves the disks and the archive soon after.
+        """Permanently erase a message's content, leaving a placeholder in the history. Once this
+        returns, no read of this context shows the content. It is removed from the disks and the
+        archive soon after.
 
-        Idempotent, and a retry completes a failed call. Raises `ContextNotFound` and
-        `MessageNotFound`.
+        If the call fails, retry it to complete the erasure. Raises `ContextNotFound` or
+        `MessageNotFound` if there is no such message.
         """
         replica, context = await find_context(self.shards, context_id)
         incarnation = context.meta.incarnation
@@ -102,9 +107,12 @@ class MessageErasures(Operations):
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
     ) -> list[int]:
-        """Erase the context's messages that were made from one of the `erased` messages, such as
-        facts remembered from them, and return their seqs. Call this on the shard's leader. Raises
-        `ArchiveUnavailable`."""
+        """Erase the messages in a context that name an erased message as their source, such as
+        facts extracted from it, and return their seqs.
+
+        `erased` maps context ids to the seqs that were erased there. Call this on the shard's
+        leader. Raises `ArchiveUnavailable` if old messages cannot be read.
+        """
         found = set[int]()
         # An entry of a profile may be replaced in the meantime, and pass its sources on.
         while lost := [
@@ -118,10 +126,11 @@ class MessageErasures(Operations):
         return sorted(found)
 
     async def check_derived(self, context_id: str, first_seq: int) -> None:
-        """Erase the messages from `first_seq` on that were made from an already erased message.
+        """Erase any newly appended messages, from `first_seq` on, that name an already erased
+        message as their source.
 
-        The leader calls this after an append, to close a race: an app reads a message, the user
-        erases it, and the app then appends something made from it.
+        This closes a race: an app reads a message, the user erases it, and the app then appends a
+        fact that it extracted from that message.
         """
         # Errors are ignored: while the source's shard is down, nothing can be erased there either.
         with suppress(ApiError, TimeoutError):
@@ -145,8 +154,9 @@ class MessageErasures(Operations):
         return erased_seqs(context.meta.history.erasures)
 
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
-        """Find the messages from `first_seq` on that say which other messages they were made from.
-        Returns the seq of each, with those sources."""
+        """An app can record which messages a message was derived from, for example when it extracts
+        a fact. Return `(seq, source messages)` for each such derived message from `first_seq`
+        on."""
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):
             ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
@@ -162,9 +172,12 @@ class MessageErasures(Operations):
         return found
 
     async def find_forks(self, context_id: str, seq: int, prefix: str) -> tuple[list[str], bool]:
-        """Find the forks (copies) of a context that may still contain its erased message `seq`.
-        Returns their ids, limited to those that start with `prefix`, and whether the list is
-        complete."""
+        """Find the copies (forks) of a context that may still contain its erased message `seq`.
+        Only ids that start with `prefix` are considered.
+
+        Returns `(ids, is_complete)`. The list is incomplete if there are too many forks, or if the
+        lookup fails or times out.
+        """
         request = ListContexts(prefix, "any", {FORKED_FROM: context_id}, limit=FORKS_MAX)
         try:
             async with asyncio.timeout(FORKS_WAIT_S):
@@ -180,7 +193,8 @@ class MessageErasures(Operations):
     async def erase_restored(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> None:
-        """Erase a message again after a restore has brought it back, unless it is already gone."""
+        """Repeat the erasure of a message, because restoring an older backup has brought the
+        message back. Does nothing if it is already gone."""
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         with suppress(ContextNotFound):
             await self.proposer.repeat(context_id, attempt)
@@ -213,8 +227,9 @@ class MessageErasures(Operations):
     async def _archived_copies(
         self, replica: Replica, context: Context, scope: ErasureScope
     ) -> tuple[StoredMessage, ...]:
-        """Read the archived messages that an erasure may bring back into the window. Erasing a
-        message also removes any summary of it, and the other summarized messages then return."""
+        """Fetch from the archive the old messages needed to repair the window after an erasure.
+        Erasing a message also removes any summary of it, so the other summarized messages return to
+        the window."""
         meta = context.meta
         if not meta.archive.trimmed_seq or (on_branch := scope.on(meta.branch)) is None:
             return ()
@@ -232,9 +247,9 @@ class MessageErasures(Operations):
     async def _recounts(
         self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """Count tokens, with the current model, for the old messages that return to the window when
-        message `seq` is erased. They return because a summary that covers the erased message is
-        removed."""
+        """Erasing message `seq` removes any summary of it, so the other summarized messages return
+        to the window. Return new token counts for those that were last counted for a different
+        model."""
         if not context.meta.history.recounted_seq:
             return ()
         find = partial(_uncounted, context.id, seq, archived, replica.rules_in_force(self.rules))
@@ -246,9 +261,11 @@ class MessageErasures(Operations):
 def _uncounted(
     context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
-    """Try erasing message `seq` on a copy of the context. Return the old messages that come back
-    into the window in place of a removed summary, and whose token counts are from an earlier
-    model."""
+    """Simulate erasing message `seq`, to find out which messages will need new token counts.
+
+    The erasure removes any summary of that message, so the other summarized messages return to the
+    window. This returns those among them that were last counted for a different model.
+    """
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
     if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
@@ -260,9 +277,12 @@ def _uncounted(
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
-    """Remove an erased message from a context's stored past windows, if there are too many for the
-    one Raft `command` that erases it. Returns the version up to which they are done, or 0 if
-    `command` can handle them all."""
+    """Remove a message that is being erased from the stored earlier versions of a context's window,
+    in batches.
+
+    This is needed only if there are too many versions for a single Raft command. Returns the newest
+    version that was cleaned, or 0 if no batches were needed.
+    """
     # Go from newest to oldest, because windows refer to summaries that are stored with earlier
     # ones.
     newest = last = context.meta.version
@@ -282,6 +302,7 @@ async def _erase_past_windows(replica: Replica, context: Context, command: Erase
 
 
 def _was_forked_before(fork: ContextView, seq: int) -> bool:
-    """Return whether a fork split off before message `seq`, and so has no copy of it."""
+    """Return whether a copy of a chat (`fork`) was split off before message `seq`, and so does not
+    contain that message."""
     forked_at_seq = fork.metadata.get(FORKED_AT_SEQ)
     return isinstance(forked_at_seq, int) and forked_at_seq < seq

@@ -1,9 +1,9 @@
-"""Finds and erases all of a user's contexts, selected by id prefix and metadata, one page at a
-time.
+"""Finds or erases all of a user's contexts, one page at a time. The caller selects them by id
+prefix and metadata.
 
-The facts remembered about a user are in a separate context, the profile, whose id does not identify
-the user. So a profile is found through its chats: it is included if all chats that use it are
-selected.
+The facts remembered about a user are kept in a separate context, the *profile*. Its id does not
+reveal the user, so it is found through the chats that use it. A profile is included only if all of
+those chats are selected.
 """
 
 import asyncio
@@ -34,7 +34,8 @@ PAGE_CONTEXTS = 1_000
 """The most matching contexts in one page, when listing or erasing all of a user's data."""
 
 SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
-"""The batch sizes for looking up user profiles, and for reading context records."""
+"""Batch sizes for finding all of a user's data: how many candidate context ids are collected before
+they are looked up, and how many are read in one database query."""
 
 PURGES_AT_ONCE = 100
 """How many contexts a node purges at once when it erases a user. A larger batch would block other
@@ -48,11 +49,12 @@ class Selector(msgspec.Struct, frozen=True):
     prefix: str
     metadata: Mapping[str, str]
     profile_id: str = ""
-    """The id of the context that holds the facts remembered about the user. It is selected too,
-    although it does not start with `prefix`."""
+    """The id of one more context to export or erase, even though it lacks the selected id prefix:
+    the context that holds the facts remembered about the user."""
 
     def filter(self) -> ListFilter:
-        """Return a list filter that finds all matching contexts, and possibly others."""
+        """Convert this selector to a filter for listing contexts. The filter may match too much, so
+        check each result with `has_values`."""
         return ListFilter(ListContexts(self.prefix, "any", self.metadata))
 
     def matches(self, context_id: str, metadata: bytes) -> bool:
@@ -69,7 +71,7 @@ class Selector(msgspec.Struct, frozen=True):
 
 
 class Selected(msgspec.Struct, frozen=True, array_like=True):
-    """A context that a selector has matched, and its number of messages."""
+    """A context that has been selected for export or erasure, with its number of messages."""
 
     id: str
     incarnation: int
@@ -82,8 +84,8 @@ class PageStart(NamedTuple):
     shard: int = 0
     after: str = ""
     has_kept_profiles: bool = False
-    """Whether an earlier page left out a profile (a user's remembered facts), because chats outside
-    the selection also use that profile."""
+    """Whether an earlier page of this export or erasure had to skip a user's remembered facts,
+    because chats outside the selection use those facts too."""
 
 
 FIRST_PAGE = PageStart()
@@ -91,13 +93,15 @@ FIRST_PAGE = PageStart()
 
 @dataclass(slots=True)
 class Selection:
-    """One page of the contexts that match a selector. `next` is None on the last page."""
+    """One page of the contexts selected for export or erasure. `next` is the cursor for the
+    following page, or None on the last page."""
 
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
-    """The ids of the profiles (users' remembered facts) that were left out, because chats outside
-    the selection also use them. Empty when selecting by metadata."""
+    """A profile is a context that holds the facts remembered about a user. These are the ids of the
+    profiles that are not exported or erased, because unselected chats use them too. Always empty if
+    the selection filters by metadata."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -110,8 +114,11 @@ class Selections(Operations):
     _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
-        """Return one page of the contexts that match `selector`. A user's profile of remembered
-        facts is included too, if all the chats that use it match."""
+        """Return one page of the contexts that match `selector`, for export or erasure.
+
+        The facts remembered about a user are kept in a separate context. That context is included
+        if all the chats that use it match.
+        """
         page = await self._matches(selector, start)
         profiles, kept = await self._profiles(selector, page.contexts)
         page.contexts += profiles
@@ -164,8 +171,9 @@ class Selections(Operations):
     async def matches_in_shard(
         self, shard: int, selector: Selector, after: str, limit: int
     ) -> tuple[list[Selected], str | None]:
-        """Return up to `limit` of a shard's matching contexts after the id `after`, and the cursor
-        for the next call, or None at the end."""
+        """Find up to `limit` contexts in one shard that match `selector`, starting after the
+        context id `after`. Returns `(contexts, cursor)`, where `cursor` is the `after` for the next
+        call, or None at the end."""
         replica, found = await self._stored_replica(shard), []
         positions = await find_positions(replica, selector.filter(), (0, after), limit + 1)
         ids = [context_id for _, context_id in positions[:limit]]
@@ -178,8 +186,12 @@ class Selections(Operations):
     async def _profiles(
         self, selector: Selector, chats: Sequence[Selected]
     ) -> tuple[list[Selected], list[str]]:
-        """Find the profiles (users' remembered facts) that these chats use. Returns two lists: the
-        profiles that only selected chats use, and the ids of those that other chats use too."""
+        """Find the profiles that `chats` use. A profile is a context that holds the facts
+        remembered about a user.
+
+        Returns `(own, shared)`. `own` has the profiles used only by chats that match `selector`.
+        `shared` has the ids of the profiles that other chats use too.
+        """
         profiles: dict[RecallScope, Selected] = {}
         for shard, ids in self._by_shard(one.id for one in chats).items():
             profiles.update(await self.profiles_of_chats(shard, selector, ids))
@@ -195,8 +207,12 @@ class Selections(Operations):
     async def profiles_of_chats(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[tuple[RecallScope, Selected]]:
-        """Find the profiles (users' remembered facts) that belong to these chats, through metadata
-        such as a user id. Leaves out the profiles that `selector` already matches."""
+        """Find the profiles of the given chats' users, to export or erase them along with the
+        chats. A profile is a context that holds the facts remembered about a user.
+
+        Returns `(the user's identity, profile)` pairs. Profiles that already match `selector` are
+        left out.
+        """
         replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
         scopes: dict[str, RecallScope] = {}
         for number, context_id in enumerate(context_ids, 1):
@@ -231,9 +247,12 @@ class Selections(Operations):
     async def _first_chats(
         self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
     ) -> dict[RecallScope, str]:
-        """For each group of chats in `scopes`, such as one user's, return the id of the first chat
-        that matches `selector`. With `is_selected=False`, return the first undeleted chat that does
-        not match. Groups without such a chat are left out."""
+        """Find one chat that matches `selector` in each of the `scopes`. A scope is a group of
+        chats, such as all with one user id. Returns the first such chat's id for each scope that
+        has one.
+
+        With `is_selected=False`, look for an undeleted chat that does not match instead.
+        """
         found: dict[RecallScope, str] = {}
         for shard in range(self.shards.count):
             if left := [scope for scope in scopes if scope not in found]:
@@ -244,9 +263,11 @@ class Selections(Operations):
     async def first_chats_in_shard(
         self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
     ) -> list[tuple[RecallScope, str]]:
-        """For each group of chats in `scopes`, such as one user's, find the first chat in this
-        shard that matches `selector`. With `is_selected=False`, find the first undeleted chat that
-        does not match."""
+        """Find one chat in this shard that matches `selector` for each of the `scopes`. A scope is
+        a group of chats, such as all with one user id. Returns `(scope, chat id)` pairs.
+
+        With `is_selected=False`, look for an undeleted chat that does not match instead.
+        """
         replica, found = await self._stored_replica(shard), []
         for scope in scopes:
             async with aclosing(chats_in_scope(replica, scope, self.tenants)) as chats:
@@ -267,9 +288,11 @@ class Selections(Operations):
     async def purge_in_shard(
         self, shard: int, contexts: list[tuple[str, int]], actor: Actor
     ) -> list[str]:
-        """Permanently erase contexts of one shard, and return the ids of those that existed. Each
-        is given as (id, incarnation), where the number tells it apart from a later context that
-        reuses the id."""
+        """Permanently erase contexts of one shard, and return the ids of those that existed.
+
+        `contexts` holds `(id, incarnation)` pairs. The incarnation number protects a newer context
+        that has reused the same id.
+        """
         replica = self.shards.replica(shard)
         async with self.writes.withdrawals.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
@@ -282,7 +305,8 @@ class Selections(Operations):
             return purged
 
     async def _stored_replica(self, shard: int) -> Replica:
-        """The replica, with all acknowledged writes in its database."""
+        """Return this node's replica of a shard, after waiting until all acknowledged writes have
+        reached its database. Raises `Unavailable` if the replica has stopped."""
         replica = await stored_replica(self.shards, shard)
         await take_turn()
         if replica.failure is not None:

@@ -1,11 +1,13 @@
-"""When a user asks to forget a fact, keeps their other chats from finding it again in the messages
-that it came from (H8).
+"""Makes sure that a fact stays forgotten once a user has asked the assistant to forget it.
+
+A user's chats can search each other, so they could find the fact again in the messages where it was
+first mentioned. Those messages are therefore *withheld* from the other chats:
 
     await withholdings.withhold(scope, [Source("chat-1", 12)])
 
-After this call, other chats can no longer find or quote `chat-1` up to message 12 and the answer to
-it. Their existing quotes of it are removed. The same holds for copies of these messages in forks.
-The window and the history of `chat-1` itself do not change.
+After this call, other chats can no longer find or quote `chat-1` up to message 12 and its answer.
+Existing quotes are removed, and copies (forks) of `chat-1` are withheld in the same way. The window
+and the history of `chat-1` itself do not change. See promise H8 in docs/promises.md.
 """
 
 from collections import defaultdict
@@ -41,13 +43,15 @@ from context_node.state.shard.sharing import RecallScope, continues_withheld_tur
 from context_node.state.window.stored_items import info_decoder
 
 Origins = dict[str, Source | None]
-"""Maps a context id to the message at which it was forked, or to None if it is not a fork."""
+"""Records which chats are copies (forks) of others. Maps a context id to the chat and message that
+it was split off from, or to None if it is not a copy."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Withholdings(Operations):
-    """The operations that hide a chat's earlier messages from the user's other chats, so that a
-    forgotten fact is not found there again. They are idempotent, and also work during a restore."""
+    """Hides messages from searches by a user's other chats, so that a fact that the user has asked
+    to forget cannot be found again. The operations are idempotent, and also work while a backup is
+    being restored."""
 
     withdrawals: Withdrawals
     files: Files
@@ -55,11 +59,12 @@ class Withholdings(Operations):
     tenants: Tenants
 
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
-        """Hide the messages that a forgotten fact came from, so that the user's other chats cannot
-        find it again.
+        """Keep a user's chats from finding a fact again after the user has asked to forget it.
 
-        Each chat in `sources` is hidden from its start through the named message and its answer. So
-        are the copies of those messages in forks. Fails while any shard is unavailable.
+        `scope` identifies the user, and `sources` names the messages that mention the fact. Each
+        such message, its answer and everything before it is hidden from the user's other chats.
+        Copies of those messages in forked chats are hidden too. Fails while any shard is
+        unavailable.
         """
         own = [at for at in sources if self.tenants.of(at.context_id) == scope.tenant]
         due = {at.context_id: at.seq for at in latest_sources(own)}
@@ -75,20 +80,23 @@ class Withholdings(Operations):
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
     async def withhold_turns(self, seqs: Mapping[str, int]) -> None:
-        """Hide the beginnings of chats from the user's other chats. `seqs` maps each context id to
-        the last message to hide; the answer to that message is hidden too. Copies in forks are not
-        affected."""
+        """Keep a user's other chats from finding or quoting the earlier messages of the given
+        chats.
+
+        `seqs` maps each context id to the last message to hide. The answer to that message is
+        hidden too. Unlike `withhold`, this does not look for copies of the chats.
+        """
         by_shard: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for context_id, seq in seqs.items():
             by_shard[shard_for(context_id, self.shards.count)][context_id] = seq
         await gather_all(self.withhold_in_shard(*each) for each in by_shard.items())
 
     async def withhold_restored(self, replica: Replica, context_id: str, seq: int) -> None:
-        """Hide the messages that a remembered fact came from, after a restore has brought the
-        erased fact back. Otherwise the user's other chats could find it there.
+        """Restoring a backup can bring back a fact that a user had asked to forget. This hides the
+        messages that the fact came from again, so that the user's other chats cannot find it there.
 
-        The fact is message `seq` of a user's profile; for other contexts this does nothing. Call it
-        before erasing that message again.
+        The fact is stored as message `seq` of `context_id`. Call this before erasing that message.
+        Does nothing if the context is an ordinary chat instead of a list of remembered facts.
         """
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
@@ -97,8 +105,9 @@ class Withholdings(Operations):
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:
-        """Hide the beginnings of chats in one shard from the user's other chats. `seqs` maps each
-        context id to the last message to hide; the answer to that message is hidden too."""
+        """Keep a user's other chats from finding or quoting the earlier messages of some chats in
+        this shard. `seqs` maps each context id to the last message to hide. The answer to that
+        message is hidden too."""
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
         if replica.level() < SINCE[WithholdMessages]:
             raise Unprocessable(
@@ -115,8 +124,8 @@ class Withholdings(Operations):
                         accepted(await replica.propose(command))
 
     async def _command(self, replica: Replica, context: Context, seq: int) -> WithholdMessages:
-        """Build the command that hides a chat from the user's other chats, up to message `seq` and
-        all answers to it."""
+        """Build the Raft command that keeps a user's other chats from finding or quoting this
+        chat's messages, up to message `seq` and all answers to it."""
         last_seq, tree = context.meta.last_seq, context.meta.tree
         through_seq = min(seq, last_seq + 1)
         try:
@@ -134,8 +143,9 @@ class Withholdings(Operations):
 
     @read(On.SHARD_REPLICA)
     async def origins_in_shard(self, shard: int, scope: RecallScope) -> Origins:
-        """For each chat in this shard that belongs to `scope`, such as one user, return the context
-        and message that it was forked from, or None if it is not a fork."""
+        """Find out which of a user's chats in this shard are copies (forks) of other chats. `scope`
+        identifies the user. Maps each chat's id to the chat and message that it was split off from,
+        or to None."""
         chats = chats_in_scope(await stored_replica(self.shards, shard), scope, self.tenants)
         return {context_id: _origin(meta.metadata) async for context_id, meta in chats}
 
@@ -149,9 +159,12 @@ def _origin(metadata: bytes) -> Source | None:
 
 
 def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
-    """Find the other chats that contain the same messages as those in `withheld`, because one chat
-    was forked from the other. Both `withheld` and the result map a context id to the last seq to
-    hide from the user's other chats."""
+    """Find the chats that have copies of some messages, because one chat was forked from another.
+    When messages are hidden from a user's other chats, their copies must be hidden too.
+
+    `withheld` maps context ids to the last seq hidden so far, and the result has the same form.
+    `origins` says which chat was forked from which.
+    """
     related: defaultdict[str, list[Source]] = defaultdict(list)
     for fork_id, origin in origins.items():
         if origin is not None:

@@ -1,1 +1,1 @@
-"""Reads of contexts, their messages, lists and totals."""
+"""Reads contexts and their messages, lists contexts, and reports storage and token usage."""

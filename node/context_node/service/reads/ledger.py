@@ -1,7 +1,7 @@
-"""Records the token usage of model calls, and sums it over all shards.
+"""Records the token usage of model calls, and sums it over all shards for usage reports.
 
-A sum reads a few rows for each day, API key and model, so its cost does not grow with the number of
-contexts.
+Usage is stored as running totals for each day, API key and model, so a report does not get slower
+as the number of contexts grows.
 """
 
 from dataclasses import dataclass
@@ -17,8 +17,9 @@ from context_node.storage.databases.ledger import sums_by
 
 Column = Literal["day", "model", "key_id", "purpose"]
 Sums = dict[int | str, list[int]]
-"""Usage totals, grouped by a value such as the day or the model. Each list holds the number of
-calls, the `TokenUsage.counts`, and the tokens left out of windows."""
+"""One table of a usage report, with a row for each day, model, API key or purpose. A row holds the
+number of model calls, then the token counts in the order of `TokenUsage.counts`, and finally the
+tokens saved by leaving messages out of windows."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -38,8 +39,12 @@ class Ledger(Operations):
         accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
 
     async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
-        """Sum the usage of the tenants under `prefix` for the last `days` days, including all
-        acknowledged writes. Returns those days, numbered from 1970 in UTC, and the sums."""
+        """Report the token usage of the last `days` days, for the tenants whose context ids start
+        with `prefix`. All acknowledged writes are included.
+
+        Returns `(day_numbers, totals)`. Days are counted from 1970 in UTC. `totals` has one
+        breakdown each by day, model, API key and purpose.
+        """
         today = self.now_ms() // DAY_MS
         wanted = range(today + 1 - days, today + 1)
         found: dict[Column, Sums] = {column: {} for column in get_args(Column)}

@@ -1,9 +1,11 @@
-"""Lists contexts over all shards, and sums the contexts, messages and bytes under id prefixes.
+"""Lists contexts across all shards, and reports how much data is stored under an id prefix.
 
-A page is built in two steps. Each shard returns the sort keys (positions) of its first matches from
-an index. These are merged, and only the contexts that end up on the page are read.
+A page of a listing is built in two steps. First, each shard returns just the sort keys of its first
+matching contexts. These are merged, and only the contexts that end up on the page are then read in
+full.
 
-A cursor is opaque. It contains the last sort key of its page and a hash of the query.
+The pagination cursor is opaque to clients. It holds the page's last sort key and a hash of the
+query.
 """
 
 import asyncio
@@ -33,24 +35,26 @@ from context_node.storage.errors import StorageError
 CURSOR_CHARS_MAX = 1024
 
 PAGE_BYTES_MAX, WHOLE_PAGE = 2 << 20, 200
-"""Limits on a page in a list of contexts. The page's size is checked after every `WHOLE_PAGE`
-contexts, and it ends early if their metadata and policies exceed `PAGE_BYTES_MAX`."""
+"""These keep a response that lists contexts from growing too large. A page is cut short once it
+holds more than `PAGE_BYTES_MAX` bytes of metadata and policies, but never to fewer than
+`WHOLE_PAGE` contexts."""
 
 VIEWS_PER_STEP = 8
-"""How many contexts a listing fetches from a shard in one call. It is small because the page's
-memory use can be estimated, and reserved, only after the first call."""
+"""How many contexts are fetched from a shard at a time to fill a page of a listing. The number is
+small so that the node notices unusually large contexts before they use much memory."""
 
 NODE_TIMEOUT_S = 0.5
-"""How long to wait for another node to report how much data it stores. Checking a tenant's storage
-limit can delay a write by this long."""
+"""The timeout for asking another node how much data a tenant has stored there. It is short because
+writes may wait for the answer, to check the tenant's storage limit."""
 
 ShardTotals = dict[int, tuple[int, list[Totals]]]
-"""Maps a shard to its counts of contexts, messages and bytes under each id prefix, together with
-the Raft log index at which they were read."""
+"""How much data each shard stores. Maps a shard to `(Raft log index when read, totals)`, where
+`totals` has the counts of contexts, messages and bytes for each requested id prefix."""
 
 
 class ShardList(msgspec.Struct, frozen=True, array_like=True):
-    """A list request with its decoded cursor, as it is sent to each shard."""
+    """A request to list contexts, in the form sent to each shard. `after` is the decoded pagination
+    cursor."""
 
     request: ListContexts
     after: Position | None
@@ -61,13 +65,16 @@ class Lists(Operations):
     """The operations that list contexts, or sum their sizes."""
 
     _known_totals: dict[str, dict[int, tuple[int, Totals]]] = field(default_factory=dict)
-    """The last known counts of contexts, messages and bytes, by id prefix and shard, with the log
-    index at which they were read. They stand in for a shard that does not respond."""
+    """The latest storage figures (contexts, messages and bytes), kept as a fallback for when a
+    shard does not respond. The layout is `{id prefix: {shard: (Raft log index, figures)}}`."""
 
     async def list_contexts(self, request: ListContexts) -> ContextPage:
-        """Return one page of the matching contexts from all shards, reflecting every acknowledged
-        write (H5). Raises `InvalidRequest` if the cursor comes from a query with other filters or
-        another order."""
+        """Return one page of the contexts that match `request`, from all shards. The result
+        reflects every acknowledged write.
+
+        Raises `InvalidRequest` if the pagination cursor belongs to a query with different filters
+        or a different order.
+        """
         asked = ShardList(request, _decode_cursor(request))
         indexes = await self.read_indexes()
         found: list[tuple[Position, int]] = []
@@ -108,7 +115,8 @@ class Lists(Operations):
 
     @read(On.SHARD_REPLICA)
     async def read_index(self, shard: int) -> int:
-        """An index of the shard's log that includes all acknowledged writes."""
+        """Return a Raft log index of the shard that is at or after every acknowledged write. A
+        replica that has applied this index can serve a linearizable read."""
         replica = await self.shards.current(shard)
         return replica.applied_index
 
@@ -116,19 +124,23 @@ class Lists(Operations):
     async def list_positions(
         self, shard: int, index: int, asked: ShardList, before: Position | None
     ) -> list[Position]:
-        """Return the sort keys of a shard's first `limit + 1` contexts that match a list request.
-        Waits until the replica has applied log `index`. Stops at the key `before`, where other
-        shards' results already fill the page."""
+        """Return one shard's candidates for a page in a listing of contexts, as sort keys.
+
+        The replica first catches up to the Raft log `index`. If other shards have already filled
+        the page, `before` is the sort key from which further candidates are of no use.
+        """
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request)
+        # One more than the page holds, to find out whether there is a next page.
         return await find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
 
     @read(On.SHARD_REPLICA)
     async def list_views(
         self, shard: int, index: int, asked: ShardList, ids: list[str]
     ) -> list[ContextView]:
-        """Describe the contexts with these ids, skipping any that no longer match the list's
-        filter."""
+        """Return the API descriptions of the contexts `ids`, to fill a page of a listing. Skips
+        contexts that no longer match the filter in `asked`. The replica first catches up to the
+        Raft log `index`."""
         replica = await self.replica_at(shard, index)
         wanted, changes = ListFilter(asked.request), replica.machine.changes
         views = []
@@ -194,7 +206,8 @@ class Lists(Operations):
 
 
 def _steps(found: list[tuple[Position, int]]) -> Iterator[tuple[int, list[str]]]:
-    """Group a page's context ids by shard, in batches of at most `VIEWS_PER_STEP`."""
+    """Split the contexts on a page of a listing into small batches to fetch. Yields `(shard,
+    context ids)` with at most `VIEWS_PER_STEP` ids each."""
     ids: dict[int, list[str]] = {}
     for (_, context_id), shard in found:
         ids.setdefault(shard, []).append(context_id)

@@ -1,6 +1,6 @@
-"""Reads of contexts: configuration, pages and exports.
+"""Reads a context's settings and its message history, either page by page or as a full export.
 
-Messages are returned as the bytes in which they were stored.
+Messages are returned as their stored JSON bytes, without being decoded.
 """
 
 from bisect import bisect_right
@@ -25,14 +25,16 @@ from context_node.state.shard.shard_state import not_found
 from context_windows.window.ranges import Range
 
 PAGE_BYTES_MAX = 8 << 20
-"""Size of messages at which a page ends early. A page has at least one message."""
+"""A page of messages is cut short once it reaches this many bytes. It always has at least one
+message, however large."""
 
 PAGE_SIBLINGS_MAX = 100_000
-"""A page of messages lists each message's alternatives, such as regenerated answers. The page ends
-early if these lists together exceed this many seqs, because n alternatives take n² entries."""
+"""In a page of messages, each message lists its alternative versions, such as regenerated answers.
+These lists grow quadratically, so the page is cut short once they have this many entries in
+total."""
 
 EXPORT_BYTES = 1 << 20
-"""Size at which a chunk of an export ends."""
+"""About how many bytes of messages are read and sent at a time when a chat is exported."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -40,8 +42,8 @@ class Reads(Operations):
     """The operations that read a context or its messages. Each raises `ContextNotFound` for an
     unknown context.
 
-    A read sees every acknowledged write. If its `local` argument is given, it may instead see any
-    version of the context from that number on.
+    By default, a read sees every acknowledged write. To allow a stale read from this node's
+    replica, pass the lowest acceptable version of the context as `local`.
     """
 
     histories: HistoryReader
@@ -49,7 +51,8 @@ class Reads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
-        """A context's configuration and counters."""
+        """Return a context's settings and status, such as its version and token count, without its
+        messages."""
         return describe_context(
             *await find_context(self.shards, context_id, local), has_preamble=True
         )
@@ -65,10 +68,14 @@ class Reads(Operations):
         branch: Shown = "active",
         is_shared: bool = False,
     ) -> Page:
-        """Return up to `limit` messages of a branch, starting at `from_seq`.
+        """Return a page of up to `limit` messages from a chat's history.
 
-        A negative `from_seq` counts from the end. None means the first message, or the newest if
-        `descending`. With `is_shared`, only messages that other chats may recall are returned.
+        Args:
+            from_seq: Where to start. A negative number counts from the end. None means the
+                first message, or the newest if `descending`.
+            local: If given, allows a stale read of at least this version of the context.
+            branch: Which messages to show if the chat has edits or regenerated answers.
+            is_shared: Return only the messages that the user's other chats may see.
         """
         replica, context = await find_context(self.shards, context_id, local)
         shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
@@ -98,7 +105,8 @@ class Reads(Operations):
         local: int | None = None,
         branch: Shown = "active",
     ) -> Page:
-        """The `limit` messages before the newest `offset` ones, oldest first."""
+        """Return the last `limit` messages of a chat, oldest first, after skipping the newest
+        `offset` messages."""
         replica, context = await find_context(self.shards, context_id, local)
         shown = shown_branch(context.meta, branch)
         skipped = shown.before(shown.head + 1, offset)
@@ -115,8 +123,12 @@ class Reads(Operations):
         ranges: list[Range],
         descending: bool,
     ) -> Page:
-        """Read the seq `ranges` of the branch `shown` into a page of at most about
-        `PAGE_BYTES_MAX`. Raises `ContextNotFound` if the context is purged during the read."""
+        """Read the messages whose seqs are in `ranges`, and build a response page of at most about
+        `PAGE_BYTES_MAX`. `shown` holds all the seqs that the client is paging through, and
+        determines the cursors.
+
+        Raises `ContextNotFound` if the context is erased during the read.
+        """
         meta = context.meta
         revision = meta.revision
         tree, last_seq = meta.tree, meta.last_seq
@@ -165,12 +177,15 @@ class Reads(Operations):
     async def export(
         self, context_id: str, has_all: bool = True, has_omitted: bool = False
     ) -> AsyncIterator[bytes]:
-        """Stream a context's history as JSON Lines, up to the message that was newest at the start.
-        Without `has_all`, only the active branch is exported.
+        """Stream a context's history as JSON Lines. Messages appended after the export has begun
+        are left out, and the stream ends early if the context is erased.
 
-        Nothing is yielded until the first read has succeeded, so its error can still become the
-        response. The stream ends early if the context is purged.
+        Args:
+            has_all: Also export the messages that edits and regenerated answers have replaced.
+            has_omitted: Also export a forked chat's placeholders for messages that it did not copy.
         """
+        # Nothing is yielded until the first read has succeeded, so that its error can still become
+        # the response.
         view = await self.get_context(context_id)
         first, last = 1, view.last_seq if has_all else view.head_seq
         while first <= last:
@@ -194,13 +209,15 @@ class Reads(Operations):
         has_all: bool,
         has_omitted: bool,
     ) -> tuple[list[bytes], int]:
-        """Read the next chunk of an export: about `EXPORT_BYTES` of the messages [first, last].
-        Returns them with the last seq read. Raises `ContextNotFound` if the context was purged,
-        even if its id was reused.
+        """Read about `EXPORT_BYTES` of messages for an export, from seq `first` up to at most
+        `last`. Returns `(messages as JSON, last seq read)`.
 
-        Without `has_all`, only the branch that ends at `last` is read. A forked chat has
-        placeholders for the messages that it did not copy; they are exported only with
-        `has_omitted`.
+        Raises `ContextNotFound` if the context has been erased, even if a new one has reused its
+        id.
+
+        Args:
+            has_all: Also export the messages that edits and regenerated answers have replaced.
+            has_omitted: Also export a forked chat's placeholders for messages that it did not copy.
         """
         replica, context = await find_context(self.shards, context_id)
         if context.meta.incarnation != incarnation:
@@ -216,7 +233,14 @@ class Reads(Operations):
 
 
 def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
-    """Resolve a read's `branch` parameter to the seqs that it selects. Raises `MessageNotFound`."""
+    """Return the seqs of the messages that a request's `branch` parameter selects. Edits and
+    regenerated answers give a chat several branches.
+
+    - `active`: the current conversation.
+    - `visible`: the same, without the messages that are hidden from the model.
+    - `all`: every message.
+    - A seq: the newest branch through that message. Raises `MessageNotFound` if it is unknown.
+    """
     if isinstance(branch, int):
         check_seq(meta, branch)
         return meta.tree.branch(meta.tree.newest_leaf(branch, meta.last_seq))

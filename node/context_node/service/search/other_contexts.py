@@ -1,14 +1,13 @@
 """Finds messages in a user's other chats that are relevant to a new question, to quote them in the
-window. A group of chats that may quote each other is called a scope.
+window. A group of chats that may quote each other is called a *scope*.
 
     found = await others.matches(asking, question)       # each shard names its best messages
     said = await others.messages(asking, wanted, question, chars_max)
 
-Invariant: a chat is flagged as shared before its text is read. The flag tells a later erasure to
-remove the quotes from the other chats.
+Before a chat's text is read for quoting, the chat is always flagged as shared. If one of its
+messages is erased later, that flag shows that other chats must be checked for quotes of it.
 
-An append waits for this search. So it skips shards without a reachable leader, and shards that have
-timed out until they respond again.
+Appending the question waits for this search, so slow and unreachable shards are skipped.
 """
 
 import asyncio
@@ -55,22 +54,23 @@ SHARD_RESULTS, MATCHES_MAX = 16, 200
 of the best matches are kept overall."""
 
 READ_BYTES_MAX = 4 << 20
-"""The most bytes of messages that a shard reads to supply excerpts for one question in another
-chat."""
+"""A window can quote relevant messages from the user's other chats. This is the most bytes that one
+shard reads to supply those quotes for one question."""
 
 LATE_SCOPES_MAX = 1_000
-"""When a search across a user's chats times out on a shard, that shard is skipped for that user
-until it responds again. Beyond this many such users, it is skipped for everyone."""
+"""If searching a user's chats times out on a shard, that user's later searches skip the shard until
+it recovers. Once this has happened to more than this many users, everyone's searches skip it."""
 
 MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
-"""A message from another chat counts as relevant if it contains at least the share
-`MATCH_SHARE_MIN` of the question's words, weighted by rarity. The share is measured against the
-`MATCH_TERMS_MAX` weightiest words."""
+"""A message from another chat counts as relevant to a question if it contains at least
+`MATCH_SHARE_MIN` of the question's words, with rare words counting for more. For a long question,
+that threshold is computed from only its `MATCH_TERMS_MAX` most significant words."""
 
+# Length stands in for frequency here: a user's few chats are too little text to show which words
+# are common.
 WORD_BYTES = 5
-"""Words with fewer bytes than this count less when matching a question to other chats. Short words
-are mostly ones like "the" or "of", and a user's few chats are too little text to detect that by
-frequency."""
+"""When other chats are searched for a question, words shorter than this many bytes get less weight,
+because they are mostly filler such as "the" or "of"."""
 
 _GRAMMAR = frozenset(
     query_terms(
@@ -79,7 +79,8 @@ _GRAMMAR = frozenset(
         " please were been being than then"
     )
 )
-"""Common English function words, which count less towards relevance regardless of their length."""
+"""Common English words that say nothing about a question's topic. They get little weight when
+deciding whether a message is relevant to the question."""
 
 Result = TypeVar("Result")
 
@@ -99,7 +100,8 @@ class Asking:
 
     peers: Peers
     is_partial: bool = False
-    """Whether a shard was skipped because it was unreachable or too slow."""
+    """Whether this search through a user's chats may have missed results, because a shard was
+    unreachable or too slow."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -111,16 +113,16 @@ class OtherContexts(Operations):
     histories: HistoryReader
     tenants: Tenants
     wait_s: float
-    """How long a search through a user's other chats waits for the shards at each step. Slower
-    shards are left out."""
+    """The timeout, in seconds, for each request to a shard while searching a user's other chats.
+    The search continues without the shards that exceed it."""
     _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
-    """For each shard, the users (or other groups of chats) whose searches skip it after a timeout.
-    None stands for everyone. It is kept by user, so that one user's slow search does not affect the
-    others."""
+    """The shards that searches currently skip because of a recent timeout. Maps each shard to the
+    affected users (or other groups of chats), so that one user's slow search does not affect the
+    rest. None in the set means everyone."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
-        """Search the other chats for a question, and merge the matches of the shards that respond
-        in time."""
+        """Search a user's other chats for messages relevant to `question`. Returns the combined
+        matches of all shards that respond in time."""
         ask = partial(
             self.match_peers, peers=asking.peers, question=question, terms=[*query_terms(question)]
         )
@@ -129,15 +131,17 @@ class OtherContexts(Operations):
         )
 
     async def profile(self, asking: Asking) -> list[ProfileEntry] | None:
-        """Return the facts in the user's profile, or None if its shard does not respond in time."""
+        """Fetch the facts remembered about a chat's user. Returns None if the shard that stores
+        them does not respond in time."""
         scope = asking.peers.scope
         shard = shard_for(scope.profile_id, self.shards.count)
         found = await self._ask(asking, [shard], partial(self.share_profile, scope=scope), None)
         return found[0] if found else None
 
     async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
-        """Run a search that a model has requested with its search tool. It covers this chat and any
-        chats that share memory with it. Raises `ContextNotFound`."""
+        """Run a search that a model has requested through its search tool. It covers the given chat
+        and, if memory across chats is enabled, the same user's other chats. Raises
+        `ContextNotFound`."""
         if (peers := await self.searches.peers(context_id)) is None:
             hits = await self.searches.search(context_id, text, limit + 1, "visible")
         else:
@@ -155,15 +159,17 @@ class OtherContexts(Operations):
         return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
-        """Flag these contexts as quoted by other chats in `scope`, before their text is used. The
-        flag tells a later erasure to remove the quotes too."""
+        """Record that other chats in `scope` (usually the same user's) may quote these contexts.
+        Call this before using their text, so that erasing a message later also removes any quotes
+        of it."""
         await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
     async def messages(
         self, asking: Asking, wanted: Iterable[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Fetch excerpts of the `wanted` messages from other chats. Skips messages that were erased
-        or hidden since the search found them."""
+        """Fetch the `wanted` messages from a user's other chats, each shortened to the passage of
+        about `chars_max` characters that best matches `question`. Skips erased and hidden
+        messages."""
         by_shard: defaultdict[int, list[Located]] = defaultdict(list)
         for source in wanted:
             by_shard[shard_for(source.context_id, self.shards.count)].append(source)
@@ -174,8 +180,8 @@ class OtherContexts(Operations):
         return [*chain(*await self._ask(asking, by_shard, ask, asking.peers.scope))]
 
     async def keep_probing(self) -> None:
-        """Probe the shards that have timed out, and use them again once they respond. Runs until
-        cancelled."""
+        """Searches across chats skip a shard after it has timed out. This task keeps checking such
+        shards, and lets searches use them again once they respond. Runs until cancelled."""
         while True:
             await asyncio.sleep(PROBE_S)
             await asyncio.gather(*map(self._probe, list(self._late)))
@@ -199,9 +205,12 @@ class OtherContexts(Operations):
         ask: Callable[[int], Awaitable[Result]],
         scope: RecallScope | None,
     ) -> list[Result]:
-        """Call `ask` for the shards concurrently, and return the results that arrive within
-        `wait_s`. Skips unreachable shards, and those that recently timed out for `scope`, the group
-        of chats being searched."""
+        """Call `ask(shard)` for all `shards` concurrently, and return the results that arrive in
+        time. Sets `asking.is_partial` if any result is missing.
+
+        A shard is skipped if it is unreachable, or if it recently timed out for the same user
+        (`scope`).
+        """
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
         async def ask_one(shard: int) -> list[Result]:
@@ -223,8 +232,9 @@ class OtherContexts(Operations):
     async def match_peers(
         self, shard: int, peers: Peers, question: str, terms: list[str]
     ) -> ShardMatches:
-        """Find the messages in one shard that best match a question, among the related chats that
-        `peers` describes."""
+        """Search a user's other chats in one shard, and return the messages that best match
+        `question`. `peers` says which chats may be searched, and `terms` holds the question's
+        words."""
         # An outdated result is harmless, because `share_messages` reads the text after a read
         # barrier.
         replica, request = self.shards.replica(shard), peers.search(question, SHARD_RESULTS)
@@ -233,8 +243,11 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def share_profile(self, shard: int, scope: RecallScope) -> list[ProfileEntry]:
-        """Return the facts remembered about a user, for quoting in a chat. First flags the user's
-        profile as quoted, so that erasing a fact later also removes the quotes."""
+        """Return the facts remembered about a user, to show them in a chat's window.
+
+        This is a write because it first records that chats may hold copies of the facts, so that
+        erasing a fact later also removes those copies.
+        """
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
         await self._mark(replica, scope.profile_id, scope)
@@ -245,17 +258,20 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def mark_context(self, context_id: str, scope: RecallScope) -> None:
-        """Flag a context as quoted by other chats in `scope`, such as the same user's. The flag
-        tells a later erasure in this context to remove those quotes too."""
+        """Record that other chats in `scope` (usually the same user's) may quote this context, so
+        that erasing one of its messages later also removes any quotes of that message."""
         await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
     async def share_messages(
         self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Return excerpts of the `wanted` messages for another chat to quote, skipping erased and
-        hidden ones. First flags their contexts as quoted, so that a later erasure also removes the
-        quotes."""
+        """Return the passages of the `wanted` messages that best match `question`, for quoting in
+        another chat. Skips erased and hidden messages.
+
+        This is a write because it first flags the messages' contexts as quoted, so that erasing a
+        message later also removes its quotes.
+        """
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)
         for source in wanted:
@@ -301,8 +317,9 @@ class OtherContexts(Operations):
 def source_scores(
     found: ShardMatches, question: str, weights: Mapping[str, float]
 ) -> dict[Located, float]:
-    """Score the messages found in other chats by their relevance to `question`. Messages next to a
-    match get a share of its score."""
+    """Score the search matches from a user's other chats by their relevance to `question`. The
+    messages just before and after a match get part of its score, so that they can be quoted with
+    it."""
     scores = candidate_scores(found, query_terms(question), weights)
     by_context: defaultdict[tuple[str, int], dict[int, float]] = defaultdict(dict)
     for position, score in ranking.best(scores, MATCHES_MAX):
@@ -317,8 +334,9 @@ def source_scores(
 
 
 def has_real_match(found: ShardMatches, question: str) -> bool:
-    """Return whether any match is relevant to the question, by sharing enough of its words or being
-    close in meaning. Scores cannot show this, because they have no absolute scale."""
+    """Return whether any of the search results in `found` is really relevant to `question`: it must
+    share enough of the question's words, or be close in meaning."""
+    # The ranking's scores cannot decide this, because they have no absolute scale.
     counts, terms = found.counts, query_terms(question)
     weights = [
         term_share(term)

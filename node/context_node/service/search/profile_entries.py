@@ -20,8 +20,9 @@ safeguard against apps that append to that context directly, bypassing the usual
 async def read_entries(
     histories: HistoryReader, replica: Replica, profile_id: str
 ) -> list[ProfileEntry]:
-    """Return the facts in a user's profile, oldest first; none if it does not exist. Raises
-    `ArchiveUnavailable`."""
+    """Read the facts remembered about a user from the context `profile_id`, oldest first. Returns
+    an empty list if that context does not exist. Raises `ArchiveUnavailable` if archived facts
+    cannot be read."""
     context = replica.context(profile_id)
     if context is None or context.meta.status != ACTIVE:
         return []

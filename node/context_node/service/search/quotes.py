@@ -23,23 +23,25 @@ from context_windows import formats, tokens
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
-"""When old messages are quoted in a window, each may take at most 1/`QUOTE_DIVISOR` of the tokens
-for all quotes, so that one long message leaves room for others."""
+"""Relevant old messages can be quoted in a window, within a token budget. A single quote may use
+that budget divided by this number, so that one long message leaves room for others."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
-"""An old message is shortened when it is quoted in a window. Its token limit depends on the budget,
-but stays within these bounds."""
+"""When a relevant old message is quoted in a window, it is cut to a token limit that grows with the
+budget. These are the lowest and highest values of that limit."""
 
 CHARS_PER_TOKEN_MAX = 6
 """A generous estimate of the characters in a token. It is used to cut a long message roughly to
 size for quoting, before its tokens are counted exactly."""
 
 INLINE_BYTES_MAX = 64 << 10
-"""The most bytes of messages that are turned into quotes on the event loop. More go to a thread."""
+"""Extracting the relevant passages from search results takes CPU time. If the messages total more
+than this many bytes, it is done in a thread instead of on the event loop."""
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
-    """A message's text or an excerpt of it, with its speaker and time, ready to be quoted."""
+    """The text of a message that a search has found, with its author and time, ready to be quoted
+    in a window. A long message is cut down to its most relevant passage."""
 
     seq: int
     role: str
@@ -48,7 +50,7 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     text: str
     is_excerpt: bool
     words: int
-    """The approximate number of words in the complete message."""
+    """The approximate number of words that the message had before it was shortened for quoting."""
     source: str = ""
     """The id of the other chat that the message comes from; empty if it is from the current
     chat."""
@@ -57,12 +59,14 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
 def read_said(
     rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
 ) -> list[Said]:
-    """Extract from each stored message the excerpt of about `chars_max` characters that best
-    matches `question`. Skips system messages and those without text.
+    """Prepare stored messages for quoting in a window, by cutting each down to the passage of about
+    `chars_max` characters that best matches `question`. Skips system messages and those without
+    text.
 
-    If the messages are from another chat, pass its id as `source`. Passwords and keys are then
-    masked, and messages that were made from other messages are skipped.
+    If the messages come from another chat, pass that chat's id as `source`. Passwords and API keys
+    in them are then masked.
     """
+    # Messages that were derived from other messages are not quoted in other chats.
     messages = [
         (seq, msgspec.json.decode(body))
         for seq, body in rows
@@ -98,11 +102,12 @@ class Quoter:
             QUOTE_TOKENS_MIN, min(QUOTE_TOKENS_MAX, block_tokens // QUOTE_DIVISOR)
         )
         self.chars_max = CHARS_PER_TOKEN_MAX * self._tokens_max
-        """The most characters of a message that a quote can contain."""
+        """The maximum number of characters to take from an old message when quoting it in a
+        window."""
 
     def frame_tokens(self, opening: str) -> int:
-        """Count the fixed tokens of a message that quotes old messages: its `opening` text, its
-        closing text, and the overhead of any message."""
+        """Quotes of old messages are wrapped in a single message in the window. Return the token
+        count of that wrapper without any quotes, given its `opening` text."""
         part = {"type": "text", "text": opening + CLOSING}
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count
@@ -122,7 +127,8 @@ class Quoter:
         return Quote(said.seq, score, line, count, day, *cost, said.source, said.at)
 
     def entry(self, entry: ProfileEntry, profile_id: str) -> Quote:
-        """Quote a fact from a user's profile, without shortening it."""
+        """Format a fact remembered about the user as a line for the window, and count its tokens.
+        The text is never shortened."""
         line, at = quote_line(entry.id, "", entry.text), entry.inserted_at
         day = day_line(at, is_other=False)
         return Quote(

@@ -1,11 +1,13 @@
-"""Recall: when a user's question is appended, finds relevant old messages to quote in the window.
+"""Implements *recall*: when a user's question is appended, relevant old messages are found and
+quoted in the window.
 
     command = await recaller.with_candidates(replica, command, request)
 
-The leader searches first, and attaches the best matches to the append's Raft command. Applying the
-command picks those that fit, and inserts them as one message (`state/apply/recalls.py`).
+The leader searches first, and attaches the best matches to the append's Raft command. Each replica
+then picks the matches that fit, and inserts them into the window as one message (see
+`state/apply/recalls.py`).
 
-Invariant: a search that fails or times out never fails the append. See docs/design/search.md.
+If the search fails or times out, the append still succeeds. See docs/design/search.md.
 """
 
 import asyncio
@@ -54,40 +56,41 @@ from context_windows.window.ranges import merged
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""How much of the window's room for history may go to quotes of relevant old messages by default,
-for each value of a policy's `recall.when`. The share is small for `auto`, which is meant to save
-cost."""
+"""The default fraction of a window that may be filled with quotes of relevant old messages. The
+keys are the values of the policy setting `recall.when`, which says when to search for such
+messages. The fraction is low for `auto`, which aims to save cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
-"""The smallest default share of the window for quotes of relevant old messages, if the policy also
-keeps notes on removed messages. The notes take room from the conversation, so more of it has to be
-found by search."""
+"""Some policies keep notes about dropped messages, which leaves less room for the chat itself. To
+make up for that, they allow by default at least this fraction of the window for quotes of relevant
+old messages."""
 
 DEFAULT_TOKENS_MAX = 6_000
-"""The most tokens of old messages that are quoted for one question, unless the policy sets a limit.
-More would add only weak matches, which the provider bills without a cache discount."""
+"""The default cap on the tokens of relevant old messages that are quoted in the window for one
+question. A higher cap would cost more, and add only weak matches."""
 
+# In the `auto` mode, an old message must match the question this many times as well as anything in
+# the window. The bar is lower for a large window, which has a fair match for most questions.
 RATIO, LARGE_RATIO = 1.5, 1.0
 LARGE_BUDGET = 8_000
-"""The token budget from which old messages are quoted in the window more readily.
-
-In the `auto` mode, an old message must match the question `RATIO` times as well as anything in the
-window. From this budget on, the lower `LARGE_RATIO` applies: a large window has a fair match for
-most questions, and quotes add little to its cost.
-"""
+"""With a token budget of at least this size, an old message needs a lower search score to be quoted
+in the window (`LARGE_RATIO` applies instead of `RATIO`). Quotes add little to the cost of such a
+large window."""
 
 MESSAGES_PER_READ = 32
 MESSAGES_MAX = 2_000
 READ_BYTES_MAX = 16 << 20
-"""The most bytes of old messages that are read to pick excerpts for a question."""
+"""The most bytes of old messages that are read when looking for passages to quote in the window for
+a new question."""
 
 SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
-"""Limits on quoting a user's other chats: the most messages to fetch for one question, and the
-assumed tokens of a short quote, from which the number that could fit is estimated."""
+"""These limit how many messages are fetched from a user's other chats to quote in a window.
+`SHARED_MAX` is the hard limit for one question. `SHARED_TOKENS_MIN` is the assumed size of a short
+quote, used to estimate how many could fit."""
 
 SHARED_ATTEMPTS = 2
-"""An append searches the user's other chats only in this many attempts. If concurrent writes force
-more retries, it goes ahead without that search."""
+"""Appending a question can include a search of the user's other chats. If the append has already
+been tried this many times because of conflicts, further attempts skip that search."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,18 +101,19 @@ class _Search:
     question: str
     branch: Branch
     shown: set[Place]
-    """The messages that are already in the window, directly or as quotes."""
+    """The messages that the model can already see in the window, in full or as quotes, so that
+    there is no need to quote them again."""
     tokens_max: int
     ratio: float
     free_tokens: int
-    """How many tokens of quotes the window can take before it needs compaction. Negative if the
-    append may push messages out of the window even without quotes."""
+    """How many tokens are left in the window for quoting old messages, before compaction would be
+    triggered. Negative if the messages being appended may trigger it on their own."""
     has_profile: bool
 
 
 class RecallCounts:
-    """Metrics on quoting old messages for new questions: how often that was done or skipped, by
-    reason, and how many tokens were quoted."""
+    """Metrics for recall, the feature that quotes relevant old messages in the window. Counts the
+    questions by outcome (`recalled`, or the reason for skipping), and the total tokens quoted."""
 
     def __init__(self) -> None:
         self.outcomes = dict.fromkeys(("recalled", *get_args(Skipped)), 0)
@@ -135,9 +139,12 @@ class Recaller:
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """If an append contains a user's question, search for relevant old messages and attach
-        excerpts of them to the `command`. Does so only if the policy or the request enables
-        `recall`. `attempts` is the number of earlier attempts at this append."""
+        """Search for old messages that are relevant to the question being appended, and return
+        `command` with passages from them attached, for quoting in the window.
+
+        The command is returned unchanged if it has no question, or if neither the policy nor the
+        request enables this (`recall`). `attempts` is how often this append has already been tried.
+        """
         context = replica.context(command.context_id)
         if context is None:
             return command
@@ -193,9 +200,13 @@ class Recaller:
         *,
         needs_profile: bool,
     ) -> Candidates:
-        """Collect the text that may be added to the window for a new question: excerpts of the old
-        messages that `search` finds, and with `needs_profile`, the facts remembered about the
-        user."""
+        """Collect the extra text that may be added to the window to help answer a new question.
+
+        Args:
+            search: How to search for relevant old messages, or None to skip that.
+            asking: Which of the user's other chats to include, or None for this chat only.
+            needs_profile: Whether to fetch the facts remembered about the user too.
+        """
         shared = asking and Shared(asking.peers.scope, replica.applied_index)
         if asking and shared and needs_profile:
             entries = await self.others.profile(asking)
@@ -281,8 +292,9 @@ class Recaller:
         ranked: Sequence[int],
         tokens_min: int,
     ) -> list[Quote]:
-        """Read the search matches whose seqs are in `ranked`, best first, and turn them into
-        excerpts for the window. Stops once the excerpts total `tokens_min` tokens."""
+        """Read the messages that a search has found, and shorten them into quotes for the window.
+        `ranked` lists their seqs, best match first. Stops once the quotes total `tokens_min`
+        tokens."""
 
         def make(rows: Sequence[BodyRow]) -> list[Quote]:
             said = read_said(rows, quoter.question, quoter.chars_max)
@@ -312,7 +324,8 @@ def _best_first(quotes: Iterable[Quote]) -> tuple[Quote, ...]:
 
 
 def _without_copies(said: Iterable[Said]) -> Iterable[Said]:
-    """Remove duplicate messages, which occur because forks copy their source's history."""
+    """Remove duplicates from messages found in several chats. They occur when one chat is a copy
+    (fork) of another."""
     return {(each.seq, each.at, each.text): each for each in said}.values()
 
 

@@ -1,8 +1,8 @@
 """Decides which other chats a chat may search and quote.
 
-These are the chats in its scope: those with the same value in one metadata field, such as a user
-id. Invariant: a scope never spans tenants (S6), whatever the metadata says and whichever API key is
-used.
+These chats are called its *scope*. They have the same value in a metadata field that the policy
+names, such as a user id. A scope never includes another tenant's chats, whatever their metadata
+says (promise S6 in docs/promises.md).
 """
 
 from collections.abc import AsyncGenerator
@@ -25,20 +25,20 @@ CHATS_PER_SLICE = 50
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
     """A filter for the other chats that a chat may search and quote, usually those of the same
-    user.
+    user. Deleted chats are excluded.
 
-    It excludes deleted chats, and the chat's relatives by forking: its source, its forks, and its
-    source's other forks. Those hold copies of its messages, including any that it has hidden or
-    erased.
+    So are chats related to this one by forking (copying), because they may still contain messages
+    that were hidden or erased here.
     """
 
     scope: RecallScope
     origins: frozenset[str] = frozenset()
-    """The ids of the chat that is searching and of the chat that it was forked from. These chats
-    and their forks are left out of the search."""
+    """When a chat searches the user's other chats, it skips the chats with these ids and all copies
+    (forks) of them. The set holds the chat's own id and, if it is a copy itself, the id of its
+    original."""
     own_id: str = ""
-    """The id of the chat that is searching, if its own messages should be searched too; otherwise
-    empty."""
+    """A search of a user's other chats normally leaves out the current chat. To include the current
+    chat, set this to its id."""
 
     def has(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> bool:
         return (
@@ -49,23 +49,26 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def shown(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> Branch | None:
-        """Return the seqs of a context's messages that this search across chats may see, or None if
-        it may not see the context at all."""
+        """Return the seqs of the messages in a context that a search across the user's chats may
+        see. Returns None if the whole context is off limits."""
         if not self.has(context_id, meta, tenants):
             return None
         return meta.visible() if context_id == self.own_id else meta.shared()
 
     def search(self, text: str, limit: int) -> SearchContexts:
-        """Build a request to search all chats of the same user (or other scope) for `text`. The
-        request alone also covers excluded chats and hidden messages, so filter with `shown`."""
+        """Build a request to search all of a user's chats for `text`. The request does not exclude
+        the chats and messages that are off limits, so the caller must also check them with
+        `shown`."""
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)
 
 
 def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) -> Peers | None:
-    """Return a filter for the other chats that a context may search and quote. The policy names a
-    metadata field that they must share, such as a user id. Returns None if it names none, if the
-    context lacks that field, or if its memory is turned off."""
+    """Return a filter for the other chats that a context may search and quote: those with the same
+    value in the metadata field that its policy names, such as a user id.
+
+    Returns None if memory across chats is not enabled for this context.
+    """
     meta, settings = context.meta, recall_for(context.meta.config.policy, policies)
     key = None if settings is None else settings.scope
     if key is None or (value := scope_value(meta.metadata, key)) is None:

@@ -35,13 +35,14 @@ from context_node.storage.databases.search_index import ROWS_PER_STEP
 from context_windows.window.ranges import Range
 
 ROWS_PER_WORD_MAX: Final = 10_000
-"""The most matches of a single word that a shard ranks. The newest are kept."""
+"""If a query word occurs in more than this many messages of a shard, only the newest of them are
+considered. This bounds the cost of searching for common words."""
 
 ROWS_PER_READ: Final = 1_000
 
 INLINE_BYTES_MAX: Final = 32 << 10
-"""A message that is not in the search index yet is split into words during the search. Above this
-size, that happens in a thread."""
+"""A search must split the newest messages into words itself, because they are not indexed yet. For
+a message of more than this many bytes, it does so in a thread."""
 
 
 RECALL_CANDIDATES: Final = 1_000
@@ -51,17 +52,20 @@ RESULT_CANDIDATES: Final = 100
 the summed weights of the query words that they contain."""
 
 INLINE_MATCHES_MAX: Final = 30_000
-"""The most word matches that are ranked on the event loop. More go to a thread."""
+"""If a search finds more word matches than this, they are ranked in a thread, so as not to block
+the event loop."""
 
 
 class Searched:
-    """One branch of a context as it was when the search began."""
+    """A snapshot of which messages to search in one context, so that appends during a search do not
+    affect it."""
 
     def __init__(
         self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
     ) -> None:
-        """Take a snapshot of a branch for searching. `ordinal` is the context's number in the
-        database, and `tail` holds its newest messages, which are only in memory so far."""
+        """Prepare to search the messages whose seqs are in `branch`. `ordinal` is the context's
+        numeric id in the database. `tail` holds the context's newest messages, which are not in the
+        database yet."""
         self.ordinal = ordinal
         self.branch = branch
         self.messages = count_in(branch.ranges)
@@ -72,7 +76,8 @@ class Searched:
             (rowid(ordinal, first), rowid(ordinal, last))
             for first, last in branch.between(1, tail_from - 1)
         ]
-        """The ranges of row ids in the search index that belong to the searched messages."""
+        """Where the messages to be searched are in the shard's search index, as `(first, last)`
+        ranges of row ids."""
 
     async def search_pending(self, found: WordMatches) -> None:
         for seq, body in reversed(self.pending):
@@ -82,7 +87,8 @@ class Searched:
             await next_slice()
 
     async def sizes(self, replica: Replica, seqs: Iterable[int]) -> dict[int, int]:
-        """The number of words of these messages. An erased one has none."""
+        """Return the word count of each of the given messages, keyed by seq. Erased messages have
+        no words."""
         pending, wanted = self._pending_sizes, sorted(seqs)
         found = {seq: pending[seq] for seq in wanted if seq in pending}
         stored = [rowid(self.ordinal, seq) for seq in wanted if seq not in pending]
@@ -95,7 +101,8 @@ class Searched:
 
 @dataclass(slots=True)
 class WordCounts:
-    """How many `messages` were searched, and how many of them have each term."""
+    """The word statistics for ranking search results. `messages` is the number of messages
+    searched, and `matching` maps each query word to the number of messages that contain it."""
 
     messages: int = 0
     matching: dict[str, int] = field(default_factory=dict)
@@ -121,7 +128,8 @@ class Matches(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Searcher:
-    """Ranks the messages of a single context against a query. Methods raise `Unavailable`."""
+    """Ranks the messages of a single context against a search query. Its methods raise
+    `Unavailable` if the replica stops during a search."""
 
     is_on: bool
     """Whether this node keeps a search index. If not, searches find nothing."""
@@ -137,8 +145,9 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """Score a branch's messages by relevance to the question `text`, to choose which to quote
-        in the window. Messages next to a match get a score too. All scores are positive.
+        """Score the messages in `branch` by their relevance to the question `text`, to choose which
+        to quote in the window. The neighbours of a matching message get a score too. All scores are
+        positive.
 
         Waits at most `wait_s` for the embedding model. If other chats are searched too, pass their
         word frequencies as `others`, so that the scores are comparable.
@@ -204,8 +213,11 @@ async def match_words(
     terms: Sequence[str],
     titles: Sequence[tuple[int, int, bytes]] = (),
 ) -> tuple[WordMatches, WordCounts]:
-    """Find the messages and `titles` that contain the query's `terms`, and count each term's
-    matches. Pass the newest histories first. Raises `Unavailable`."""
+    """Look up the query words `terms` in the messages of several chats (`histories`, newest chat
+    first) and in the chats' `titles`.
+
+    Returns the matches, and how often each word occurs. Raises `Unavailable` if the replica stops.
+    """
     found = WordMatches(terms, ROWS_PER_WORD_MAX)
     found.add(titles)
     for history in histories:
@@ -226,8 +238,12 @@ async def best_matches(
     per_context: int,
     count: int,
 ) -> list[tuple[int, int, bytes, float]]:
-    """Select the `count` best word matches, at most `per_context` from each context. Each is
-    returned as (row id, word count, matched terms, total weight)."""
+    """Select the `count` messages in `found` that best match the query's words, at most
+    `per_context` from each context.
+
+    Each is returned as `(row id in the search index, length in words, query words matched, total
+    weight of those words)`.
+    """
     known = word_weights(counts)
     weights = [known.get(term, 0) for term in counts.matching]
     rank = partial(found.best, weights, [each.ordinal for each in histories], per_context, count)
@@ -246,7 +262,8 @@ def word_weights(counts: WordCounts) -> dict[str, float]:
 def _without_erased(
     replica: Replica, context: Context, scores: dict[int, float]
 ) -> dict[int, float]:
-    """Drop the scores of messages that were erased or purged while the search was running."""
+    """Remove from a search's `scores` the messages that have been erased since it began. Returns an
+    empty dict if the whole context has been erased."""
     if (present := same_context(replica, context)) is None:
         return {}
     for seq in erased_seqs(present.meta.history.erasures):
@@ -255,8 +272,8 @@ def _without_erased(
 
 
 def _steps(spans: Iterable[Range]) -> Iterator[list[Range]]:
-    """Split ranges of row ids into batches of at most `ROWS_PER_STEP` rows, taking each range from
-    its newest end."""
+    """Split ranges of row ids in the search index into batches of at most `ROWS_PER_STEP` rows, so
+    that a search can pause between them. Within each range, the newest rows come first."""
     step: list[Range] = []
     room = ROWS_PER_STEP
     for first, last in spans:

@@ -69,21 +69,21 @@ from context_windows.window.items import timestamp
 from context_windows.window.ranges import Range
 
 CONTEXTS_MAX, SHARD_CONTEXTS_MAX = 10_000, 2_500
-"""The most contexts that one search covers in total, and in a single shard. Each shard takes an
-equal share, and prefers the contexts with the newest messages."""
+"""The maximum number of contexts that one search covers, in total and in a single shard. The total
+is divided equally among the shards, and each searches its most recently active contexts."""
 
 MANY_CONTEXTS, MANY_CONTEXTS_BYTES = 1_000, 2 << 20
 """A search of more than `MANY_CONTEXTS` contexts reserves `MANY_CONTEXTS_BYTES` of memory. Without
 this, many such searches at once would fill the memory and all time out."""
 
 COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
-"""The most contexts and messages whose embeddings one search compares, divided equally among the
-shards. The newest contexts come first."""
+"""The maximum numbers of contexts and of messages that one semantic search compares with the query.
+Both are divided equally among the shards, and the newest contexts are preferred."""
 
 CANDIDATES_PER_RESULT, SPARE_CANDIDATES = 3, 7
-"""How many matches a shard returns to a search: `CANDIDATES_PER_RESULT` for each result wanted, and
-at least `SPARE_CANDIDATES` more than wanted. It returns extra ones because the final ranking over
-all shards may differ from its own."""
+"""Each shard returns more search matches than the client wants, because the final ranking may
+differ from the shard's own. For n wanted results, it returns the larger of `n *
+CANDIDATES_PER_RESULT` and `n + SPARE_CANDIDATES`."""
 
 CANDIDATES_MAX: Final = 4_096
 """The most matches that a search collects from all shards for its final ranking. It is a soft
@@ -109,22 +109,24 @@ class Candidate(NamedTuple):
     seq: int
     """The message's seq, or 0 if the match is in the context's title."""
     words: bytes
-    """The indexes of the query terms that the message contains, one byte each."""
+    """Which of the search query's words the message contains. Each byte is an index into the list
+    of query words."""
     size: int
     closeness: float = 0
 
 
 class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
-    """A shard's word frequencies and best candidates, from which the overall ranking is
-    computed."""
+    """One shard's contribution to a search: its best matches, and how often each query word occurs
+    in it. Those of all shards are combined into the final ranking."""
 
     counts: WordCounts
     candidates: list[Candidate]
     is_complete: bool
     embeddings: Coverage = "off"
     branches: dict[str, list[Range]] = {}
-    """The seq ranges that were searched in each chat with a match. They show which messages are
-    next to a match, since those may be quoted with it."""
+    """Maps the id of each chat with a search match to the seq ranges that were searched in it. This
+    is used to find the messages just before and after a match, which may be quoted along with
+    it."""
 
 
 class Chosen(NamedTuple):
@@ -140,7 +142,8 @@ class Chosen(NamedTuple):
 
 @dataclass(kw_only=True, eq=False)
 class Searches(Operations):
-    """The operations that search. Each raises `Unprocessable` on a node without the index."""
+    """The operations that search for messages, in one context or in many. Searching raises
+    `Unprocessable` if the node's search index is turned off."""
 
     lists: Lists
     histories: HistoryReader
@@ -151,8 +154,8 @@ class Searches(Operations):
     async def search(
         self, context_id: str, text: str, limit: int, branch: Shown = "active"
     ) -> Hits:
-        """Search one branch of a context for `text`, and return the best `limit` messages. Sees
-        every acknowledged write (H5). Raises `ContextNotFound`."""
+        """Search a context for `text`, and return the best `limit` messages. The search sees every
+        acknowledged write. Raises `ContextNotFound` for an unknown context."""
         self._check_search_is_on()
         replica, context = await find_context(self.shards, context_id)
         await _reserve_matches(query_terms(text, is_typed=True), context.meta.last_seq)
@@ -178,17 +181,17 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def is_peer(self, context_id: str, peers: Peers) -> bool:
-        """Return whether a context exists, and is among the related chats (such as one user's) that
-        `peers` allows searching."""
+        """Return whether a context exists and may be searched from another chat. `peers` is that
+        chat's filter, which usually admits only the same user's chats."""
         with suppress(ContextNotFound):
             _, context = await find_context(self.shards, context_id)
             return peers.has(context_id, context.meta, self.tenants)
         return False
 
     async def check_in_scope(self, context_id: str, other_id: str) -> Peers:
-        """Check that the chat `context_id` may read the chat `other_id`, for example because both
-        belong to one user. Returns the filter for all chats that it may read, or raises
-        `ContextNotFound`."""
+        """Raise `ContextNotFound` unless the chat `context_id` may read the chat `other_id`, for
+        example because both belong to one user. Returns a filter that matches all chats that
+        `context_id` may read."""
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
             text = "There is no context with this id in the recall scope."
@@ -196,11 +199,11 @@ class Searches(Operations):
         return peers
 
     async def search_contexts(self, request: SearchContexts, peers: Peers | None = None) -> Hits:
-        """Search the messages and titles of many contexts, and return the best matches. Sees every
-        acknowledged write (H5).
+        """Search the messages and titles of many contexts, and return the best matches. The search
+        sees every acknowledged write.
 
-        If one chat is searching the user's other chats, `peers` limits the search to the messages
-        that it may see.
+        When searching on behalf of a chat's model, pass `peers` to limit the results to what that
+        chat may see.
         """
         indexes = await self.lists.read_indexes()
         parts = []
@@ -230,7 +233,8 @@ class Searches(Operations):
     async def search_shard(
         self, shard: int, index: int, request: SearchContexts, peers: Peers | None = None
     ) -> ShardMatches:
-        """Return a shard's word frequencies and best matches, once it has applied log `index`."""
+        """Run one shard's share of a search over many contexts, and return its best matches and
+        word frequencies. The replica first catches up to the Raft log `index`."""
         replica = await self.lists.replica_at(shard, index)
         terms = query_terms(request.text, is_typed=True)
         return await self.matches_in(replica, request, terms, peers)
@@ -238,8 +242,9 @@ class Searches(Operations):
     async def matches_in(
         self, replica: Replica, request: SearchContexts, terms: Sequence[str], peers: Peers | None
     ) -> ShardMatches:
-        """Search one replica's matching contexts for `terms`, and return its word frequencies and
-        best matches."""
+        """Search for the words `terms` in those of a replica's contexts that `request` selects.
+        Returns the best matches, and how often each word occurs. `peers`, if given, further
+        restricts which chats and messages are searched."""
         self._check_search_is_on()
         shown = None if peers is None else partial(peers.shown, tenants=self.tenants)
         chosen, has_all = await choose_contexts(replica, request, self.shards.count, shown)
@@ -259,8 +264,11 @@ class Searches(Operations):
     async def _close_messages(
         self, replica: Replica, chosen: Sequence[Chosen], text: str
     ) -> tuple[dict[str, dict[int, float]], Coverage]:
-        """Find messages by semantic similarity to `text`. Returns their similarity by context id
-        and seq, and how completely the embeddings covered the search."""
+        """Find the messages in the `chosen` contexts that are similar in meaning to `text`.
+
+        Returns `{context id: {seq: similarity}}`, and a status such as `complete` or `partial` that
+        says whether all messages could be compared.
+        """
         if (embeddings := self.searcher.embeddings) is None:
             return {}, "off"
         close: dict[str, dict[int, float]] = {}
@@ -292,9 +300,12 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None,
     ) -> list[Hit]:
-        """Read the matching messages in one shard, and return them as search results with snippets.
-        If a chat's model is searching, pass that chat as `own_id`: passwords and keys from other
-        chats are then masked."""
+        """Read the messages that a search has matched in one shard, and return them as results with
+        snippets.
+
+        If the results are for a model, `own_id` is the id of the chat that it is answering.
+        Passwords and API keys in results from other chats are then masked.
+        """
         replica = await self.lists.replica_at(shard, index)
         wanted = []
         for candidate, score in scored:
@@ -316,8 +327,8 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None = None,
     ) -> list[Hit]:
-        """Build a search result for each (context, seq, score), skipping messages that are gone by
-        now."""
+        """Turn the `(context, seq, score)` matches of a search into results with snippets. Skips
+        messages that have been erased in the meantime."""
         until = asyncio.get_running_loop().time() + archive_wait_s
         hits = []
         for context, seq, score in scored:
@@ -345,8 +356,9 @@ class Searches(Operations):
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
 
     async def _text_before(self, replica: Replica, context: Context, seq: int) -> str:
-        """Return the start of the text of the message before `seq`. It helps to spot passwords that
-        must be masked in message `seq`, for example because it asks "What is your password?" """
+        """Return the beginning of the message that precedes message `seq`. This is used to mask
+        secrets in search results: after "What is your password?", the next message probably
+        contains one."""
         ranges = Branch([(1, seq)]).between(*[context.meta.tree.parent(seq)] * 2)
         for _, body in await self.histories.read(replica, context, ranges, bytes_max=1):
             text = await in_thread_if(len(body) > CHUNK_CHARS, partial(message_text, body))
@@ -355,24 +367,27 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_text_before(self, context_id: str, seq: int) -> str:
-        """Return the start of the text of the message before `seq`, which helps to recognize a
-        password given in reply. Raises `ContextNotFound`."""
+        """Return the beginning of the message that precedes message `seq`. This is used to mask
+        secrets: after "What is your password?", the next message probably contains one. Raises
+        `ContextNotFound`."""
         return await self._text_before(*await find_context(self.shards, context_id), seq)
 
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """Add a snippet of the message `body` to a search result. Returns None if the message does
-        not really match, which can happen because the index stores only hashes of words.
+        """Return the search result `hit` with a snippet from the stored message `body`, or None if
+        the result must be dropped.
 
-        For a result from another chat, pass the preceding message's text as `before`. Passwords and
-        keys are then masked, and a message that was made from other messages gives None.
+        To mask passwords and API keys in the snippet, pass the preceding message's text as
+        `before`. This is required when a model searches a chat other than its own.
         """
+        # Messages that were derived from other messages are not shown to other chats.
         if before is not None and named_sources(body, hit.context_id):
             return None
         message, whole = msgspec.json.decode(body), message_text(body)
         whole = whole if before is None else all_masked([before, whole])[1]
         text, highlights = snippet(whole, weights)
+        # The index stores only hashes of words, so a match can be false.
         if not (highlights or self.searcher.embeddings or has_term(whole, weights)):
             return None
         role, inserted_at = message["role"], message["inserted_at"]
@@ -390,7 +405,8 @@ def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> lis
 
 
 async def _reserve_matches(terms: Sequence[str], messages: int) -> None:
-    """Reserve enough memory for the matches of `terms` in this many messages."""
+    """Reserve the memory needed to search the given number of `messages` for the query words
+    `terms`."""
     await reserve_memory(8 * len(terms) * min(messages, ROWS_PER_WORD_MAX))
 
 
@@ -401,11 +417,11 @@ async def choose_contexts(
     shown: Callable[[str, ContextMeta], Branch | None] | None = None,
     count_max: int = SHARD_CONTEXTS_MAX,
 ) -> tuple[list[Chosen], bool]:
-    """Choose the contexts to search in one shard, most recently active first, up to a limit.
-    Returns them, and whether that is all of the contexts that the request covers.
+    """Choose the contexts to search in one shard, most recently active first. Returns `(contexts,
+    is_complete)`, where `is_complete` is False if there were too many to include them all.
 
-    `shown` can restrict the search: it returns the searchable messages of a context, or None to
-    skip the context. Titles are not searched then.
+    The optional callback `shown` returns the seqs that may be searched in a context, or None to
+    skip that context. If it is given, titles are not searched.
     """
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
@@ -460,8 +476,8 @@ async def _matching_ids(
 def _find(
     replica: Replica, ids: Sequence[str]
 ) -> dict[str, tuple[int, ContextMeta, list[MessageRow]]]:
-    """Look up what a search needs of each context: its number in the database, its settings and
-    counters, and its messages that are only in memory so far."""
+    """Look up contexts for a search. Maps each existing id to `(numeric id in the database,
+    settings and counters, newest messages not yet in the database)`."""
     loaded, purged = replica.machine.contexts, replica.machine.changes.purged_ids
     rows = replica.store.records([name for name in ids if not (name in loaded or name in purged)])
     found = {
@@ -472,7 +488,8 @@ def _find(
 
 
 async def _titles(chosen: Sequence[Chosen]) -> list[tuple[int, int, bytes]]:
-    """Convert the contexts' titles to search index rows, as if each were a message with seq 0."""
+    """Convert chat titles to the row format of the search index, so that they can be searched like
+    messages. A title gets the seq 0."""
     rows = []
     for start in range(0, len(chosen), _CONTEXTS_PER_SLICE):
         rows += [
@@ -490,8 +507,8 @@ def _candidates(
     close: Mapping[str, Mapping[int, float]],
     count: int,
 ) -> list[Candidate]:
-    """Combine the `best` keyword matches with up to `count` messages that are similar only in
-    meaning."""
+    """Merge a shard's keyword matches (`best`) and up to `count` of its semantic matches (`close`)
+    into one list of possible search results."""
     contexts = {each.searched.ordinal: each for each in chosen}
     found = {at: (words, size) for at, size, words, _ in best}
     near = {
@@ -510,7 +527,7 @@ def _candidates(
 
 
 def joined_matches(parts: Sequence[ShardMatches]) -> ShardMatches:
-    """Merge the word frequencies and candidates of several shards."""
+    """Merge the search matches and word frequencies that several shards have returned."""
     counts = WordCounts()
     for part in parts:
         counts.add(part.counts)
@@ -526,8 +543,8 @@ def joined_matches(parts: Sequence[ShardMatches]) -> ShardMatches:
 def candidate_scores(
     found: ShardMatches, terms: Sequence[str], weights: Mapping[str, float]
 ) -> dict[int, float]:
-    """Score each candidate by BM25 and semantic similarity. The keys are indexes into
-    `found.candidates`."""
+    """Score each possible search result by BM25 and semantic similarity. Returns a map from its
+    index in `found.candidates` to its score."""
     candidates = found.candidates
     by_term = [weights.get(term, 0) for term in terms]
     by_words = {
@@ -542,8 +559,9 @@ def candidate_scores(
 async def _best_candidates(
     found: ShardMatches, weights: Mapping[str, float], request: SearchContexts
 ) -> list[tuple[Candidate, float]]:
-    """Rank the candidates, and return the best with their scores, within the request's limits. Ties
-    go to the newer message."""
+    """Rank the matches from all shards, and return the final search results with their scores.
+    Keeps at most `request.limit` in total and `request.per_context` from each chat. Ties go to the
+    newer message."""
 
     def rank(scored: tuple[Candidate, float]) -> tuple[float, int, str, int]:
         candidate, score = scored

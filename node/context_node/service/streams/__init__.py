@@ -1,1 +1,1 @@
-"""Live streams of contexts, on this node and from other nodes."""
+"""Streams a context's events, such as new messages, to subscribed clients."""

@@ -1,9 +1,10 @@
-"""Opens subscriptions to a context's events, such as new messages. One event is called a frame.
+"""Opens subscriptions to a context's events, such as new messages. The code calls an event a
+*frame*.
 
 A node with a replica of the context serves the subscription itself. Any other node opens it on the
-shard's leader, and polls for frames whenever it has memory for them. There is one poll at a time,
-so frames arrive in order and once. If a response is lost, the stream ends with an error, and the
-client reconnects with its cursor.
+shard's leader, and polls the leader for events. There is only one poll at a time, so events arrive
+in order and without duplicates. If a response is lost, the stream ends with an error, and the
+client reconnects from the last seq that it received.
 """
 
 import asyncio
@@ -24,19 +25,21 @@ from context_node.state.api.errors import ApiError, Overloaded, Unavailable
 from context_node.state.api.views import Frame
 
 FOLLOWED_MAX = 10_000
-"""Maximum number of streams that this node reads for other nodes."""
+"""A node without a replica of a chat gets the chat's events by subscribing on the shard's leader.
+This is the most such subscriptions that one node accepts."""
 
 FORGOTTEN_S = 120.0
 """A stream that another node has not polled for this long is closed, because that node is probably
 gone."""
 
 ASK_S = 20.0
-"""The longest that another node's poll waits for the next event of a stream."""
+"""When another node long-polls this one for a chat's events, the poll returns after at most this
+many seconds."""
 
 
 class RemoteSubscription:
-    """A subscription to a context that this node has no replica of. It polls another node through
-    the callbacks `wait`, `fetch` and `close`. Use it like a `Subscription`, from one task only."""
+    """A subscription to the events of a context that is stored on another node. It has the same
+    interface as `Subscription`, but polls that node for the events. Only one task may use it."""
 
     def __init__(
         self,
@@ -59,8 +62,8 @@ class RemoteSubscription:
         return sum([len(frame.data) for frame in self._ready])
 
     def next_live(self) -> Frame | None:
-        """Return None. Local subscriptions have this shortcut for an answer's new text; a remote
-        one delivers everything through `next`."""
+        """Always return None, so that the caller falls back to `next`. This exists only to match
+        `Subscription`, where it is a fast path for streamed text."""
         return None
 
     def release(self, memory: StreamMemory) -> None:
@@ -84,13 +87,14 @@ class RemoteSubscription:
 
 
 FrameSource = Subscription | RemoteSubscription
-"""A subscription on this node or another. It yields a context's past messages, then one event with
-the context's current state, and then live events."""
+"""A subscription to a context, served by either this node or another. It delivers the past messages
+first, then the context's current state, and then new events as they happen."""
 
 
 @dataclass(slots=True)
 class _Followed:
-    """A subscription that another node fetches."""
+    """A subscription to a chat's events that this node keeps for another node, which polls it.
+    `used_s` is the time of the last poll."""
 
     subscription: Subscription
     memory: StreamMemory
@@ -109,17 +113,21 @@ class StreamReads(Operations):
     """How many messages a subscriber may fall behind. Beyond this, the messages are skipped, and a
     `gap` event tells the subscriber which ones it has missed."""
     budget: StreamBudget
-    """The memory budget for the subscriptions that this node serves to other nodes."""
+    """Limits the memory used by the event streams that other nodes have opened on this node for
+    their clients."""
     _followed: dict[int, _Followed] = field(default_factory=dict)
-    """The subscriptions that this node serves to other nodes, keyed by handle."""
+    """The event streams that other nodes have opened on this node, keyed by the handle that
+    `open_stream` returned."""
     _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
-        """Subscribe to a chat's messages after the seq `cursor`: 0 replays everything, and -1 sends
-        only new messages. Raises `CursorAhead` for a cursor beyond the newest message.
+        """Subscribe to a chat's events, starting after the message with the seq `cursor`. Use 0 for
+        the whole history, or -1 for new messages only. Raises `CursorAhead` if there is no such
+        message yet.
 
-        The message at the cursor is sent again if it may have grown since. Whole messages come in
-        their stored form, and incremental updates to a streaming message come in `format`.
+        If the message at the cursor was streamed, it may be sent again, since the client may have
+        only part of it. `format` applies only to incremental updates of streaming messages. Whole
+        messages are returned as stored.
         """
         if self.router is None or self.router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
@@ -133,7 +141,8 @@ class StreamReads(Operations):
 
     @read(On.SHARD_LEADER)
     async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:
-        """Open a stream for another node. Returns the number of this node, and a handle."""
+        """Subscribe to a chat's events on behalf of a node that has no replica of the chat. Returns
+        `(this node's number, subscription handle)`, with which that node then polls for events."""
         assert self.router is not None
         self._close_abandoned()
         if len(self._followed) >= FOLLOWED_MAX:
@@ -150,8 +159,9 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
-        """Wait until the subscription `handle` may have an event to fetch. Returns False after
-        `timeout_s` or `ASK_S`, whichever is shorter."""
+        """Handle another node's long poll for a chat's events. Returns True as soon as the
+        subscription `handle` may have an event to fetch, or False after `timeout_s` (at most
+        `ASK_S`)."""
         with self._using(handle) as subscription:
             return await subscription.wait(min(timeout_s, ASK_S))
 
@@ -172,13 +182,14 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def close_stream(self, node: int, handle: int) -> None:
-        """Close a stream of `open_stream`, if it is open."""
+        """Close a subscription that another node has opened here with `open_stream`. Does nothing
+        if it is already closed."""
         self._close(handle)
 
     @contextmanager
     def _using(self, handle: int) -> Iterator[Subscription]:
-        """Look up another node's subscription for one request, and free its spare memory
-        afterwards. Raises `Unavailable` if it is closed."""
+        """Provide the subscription `handle` for the duration of one poll by another node, and free
+        its unneeded memory afterwards. Raises `Unavailable` if the subscription has been closed."""
         if (followed := self._followed.get(handle)) is None:
             raise Unavailable(
                 "The node has closed that stream; connect again with your cursor.",

@@ -1,17 +1,16 @@
-"""Subscriptions to a context: past messages from a cursor on, and then live events. Each event for
-the client is called a frame.
+"""Delivers a context's events to a subscribed client: first the past messages that the client
+lacks, and then new events as they happen. The code calls an event a *frame*. The main kinds are:
 
-A subscription remembers the last seq that it returned, and `next` reads on from there, so a slow
-client builds up no queue. To save memory while no frames are buffered, call `release` and `wait`
-before `next`. Frames contain placeholders for files, never their contents.
+- `message`: a whole message, with placeholders for its files. Messages arrive in order of seq, and
+  a streaming message is sent again when it is saved.
+- `delta`: new text for a streaming message. A slow client gets only the latest state.
+- `gap`: the client fell more than `lag_max` messages behind, so those were skipped.
+- `compaction`: the messages just sent have caused the window to be compacted.
+- `branch`: the chat went back to an earlier point, as after an edit. The event names the last
+  message that the client can keep, and the messages after that one follow.
 
-Messages arrive in order of seq. A streaming message is resent whenever it is saved, and `delta`
-frames carry its new text in between; a slow client gets only the latest state. A client that falls
-more than `lag_max` messages behind gets one `gap` frame instead of them. A `compaction` frame
-follows the messages that caused it.
-
-If the chat switches to another branch, as after an edit, a `branch` frame names the last message
-that the client can keep, and the rest of the new branch follows.
+A subscription remembers the last seq sent and reads on from the history, so a slow client builds up
+no queue. To save memory while it is idle, call `release` and `wait` before `next`.
 """
 
 import asyncio
@@ -46,10 +45,12 @@ REPEATED_BYTES_MAX = 32 << 10
 get only what has changed."""
 
 BYTES_PER_PULL = 256 << 10
-"""The most bytes that a subscription reads and buffers at a time, plus at most one message."""
+"""A subscription reads messages for its client in batches, and ends a batch once it reaches this
+many bytes."""
 
 NOTICES_MAX = 64
-"""The most notifications of a compaction or a deletion that are queued for one subscriber."""
+"""The maximum number of "window compacted" and "context deleted" events that are queued for a slow
+subscriber. Beyond this, older ones are dropped."""
 
 PATCHED_MAX = 256
 """The most updates of message metadata that are queued for one subscriber. Beyond this, the oldest
@@ -57,8 +58,8 @@ is dropped."""
 
 
 class Subscription:
-    """One subscription to one context. Single consumer: call `next` repeatedly, and `close` at the
-    end."""
+    """One client's subscription to a context's events, such as new messages. Call `next` repeatedly
+    from a single task, and `close` at the end."""
 
     def __init__(
         self,
@@ -72,11 +73,14 @@ class Subscription:
         format: str,
         piece_of: Callable[[int], Piece | None],
     ) -> None:
-        """Subscribe after the seq `cursor`, or after the newest message if it is -1. Raises
-        `CursorAhead`.
+        """Subscribe to the messages after the seq `cursor`, or only to new messages if it is -1.
+        Raises `CursorAhead` if the cursor is beyond the newest message.
 
-        `window_state` returns the window's state as JSON, `format` is the format of deltas, and
-        `piece_of` returns a streaming message's unsaved text.
+        Args:
+            lag_max: How many messages the client may fall behind before they are skipped.
+            window_state: Returns the JSON for events that describe the window.
+            format: The message format for incremental updates, such as `openai`.
+            piece_of: Returns the text that a streaming message has gained since its last save.
         """
         meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
         self._replica = replica
@@ -85,33 +89,38 @@ class Subscription:
         self._lag_max = lag_max
         self._histories = histories
         self._cold: tuple[int, int] | None = None
-        """The seq range of the next messages to send, if they must first be fetched from the
-        archive."""
+        """If the next messages for the subscriber are stored only in the Postgres archive, this is
+        the `(first, last)` range of seqs to fetch from there. Otherwise None."""
         self._reading_upto = 0
-        """The last seq of the archive read in progress; 0 if there is none."""
+        """While old messages are being fetched from the archive for the subscriber, this is the
+        highest seq requested. Otherwise 0."""
         self._revised: dict[int, None] = {}
-        """The seqs of the messages to resend, because they have changed since they were read."""
+        """The seqs of messages that the subscriber must get again because they have changed, as a
+        streaming answer does. The dict is used as a set."""
         self._window_state = window_state
         self._frames = _MessageFrames(format, piece_of)
         self._has_only_piece = False
-        """Whether all that is waiting to be sent is more text for the answer that the subscriber is
-        already receiving. This allows the fast path in `next_live`."""
+        """True if the only thing waiting to be sent is more text for the streaming answer that the
+        subscriber is already receiving. That text can be sent without reading the history."""
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
         self._patched: dict[int, bytes] = {}
-        """The changed metadata that still has to be sent, keyed by seq."""
+        """The edits to messages' metadata that the subscriber has not been told about yet. Maps a
+        message's seq to its new metadata, as JSON."""
         self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
-        """The seqs of erased messages that the subscriber has yet to be told about. At first these
-        are all erased messages up to its cursor, because it may have missed their erasure while
-        disconnected."""
+        """The seqs of erased messages that the subscriber has yet to be told about. A reconnecting
+        client may have missed some erasures, so this starts with all erased messages that it could
+        have received."""
         self._wake = asyncio.Event()
-        """Set whenever there may be a frame to send."""
+        """Wakes the task that waits for this subscription's next event. Set whenever there may be
+        something to send."""
         self._wake.set()
         self._has_open = bool(meta.opened)
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = self._position > 0 and self._position not in meta.branch
-        """Whether the consumer still has to be told that the active branch has changed."""
+        """Whether the subscriber still has to be told that the chat has switched to another branch,
+        for example because a question was edited."""
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
@@ -155,7 +164,8 @@ class Subscription:
         self._wake.set()
 
     def notify_piece(self, seq: int) -> None:
-        """Wake the consumer because the streaming message `seq` has new unsaved text."""
+        """Tell the subscription that the streaming message `seq` has new text to send to the
+        client."""
         if seq <= max(self._position, self._reading_upto):
             is_idle = self._has_only_piece or not self._wake.is_set()
             self._has_only_piece = is_idle and seq == self._frames.seq
@@ -174,34 +184,39 @@ class Subscription:
         return frame
 
     def _unread(self) -> None:
-        """Discard the buffered messages, so that they are read again."""
+        """Discard the messages that are buffered for the subscriber but not sent yet, so that they
+        are read afresh from the history."""
         while self._ready and self._ready[-1].event in ("message", "delta"):
             self._go_back_before(self._ready.pop().seq or 0)
         self._frames.forget()
 
     @property
     def has_frames(self) -> bool:
-        """Whether any frames are buffered, so that `next` need not read."""
+        """Whether any events are already buffered for the subscriber."""
         return bool(self._ready)
 
     @property
     def held_bytes(self) -> int:
-        """The memory that the subscription holds: its buffered events, and the last message sent,
-        which is kept to work out what changes in it."""
+        """The bytes of memory that this subscription uses for unsent events and for its copy of the
+        last message sent."""
         return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
 
     def release(self, memory: StreamMemory) -> None:
-        """Free an idle subscription's memory. Its copy of a streaming message is kept if `memory`
-        has room, so that the next update can send just the new text instead of the whole
-        message."""
+        """Free memory while the subscription is idle, by dropping its copy of the last message
+        sent.
+
+        The copy is kept if the message may still be streaming and the budget `memory` has room. It
+        lets the next update contain just the new text.
+        """
         is_needed = self._has_open or self._position < self._head
         if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
             self._frames.forget()
             memory.hold(0)
 
     async def wait(self, timeout_s: float) -> bool:
-        """Wait up to `timeout_s` for something to send, without loading it into memory. Returns
-        whether it is worth calling `next`."""
+        """Wait until there may be an event for the subscriber, and return True. Returns False if
+        nothing happens within `timeout_s`. Unlike `next`, this does not load the event into
+        memory."""
         if not self._wake.is_set() and timeout_s > 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
@@ -209,9 +224,9 @@ class Subscription:
         return self._wake.is_set() or self._replica.failure is not None
 
     async def next(self, timeout_s: float) -> Frame | None:
-        """Return the next event for the subscriber, or None if none arrives within `timeout_s`. No
-        events follow the one that announces a purge. Raises `Unavailable` if the replica has
-        stopped."""
+        """Return the next event for the subscriber, or None if none arrives within `timeout_s`.
+        Once the context has been erased and that event is delivered, it always returns None. Raises
+        `Unavailable` if the replica has stopped."""
         while True:
             if self._error is not None:
                 raise self._error
@@ -244,14 +259,14 @@ class Subscription:
         return self._ready.popleft() if self._ready else None
 
     def _go_back_before(self, seq: int) -> None:
-        """Rewind so that message `seq` and all later ones are sent again, if it was already
-        sent."""
+        """Rewind the subscription so that the client gets message `seq` and all later ones again.
+        Does nothing if it has not reached that message yet."""
         if self._position >= seq:
             self._position = self._tree.parent(seq)
 
     def _fill(self) -> bool:
-        """Buffer the next events for the subscriber in `_ready`. Returns whether it made
-        progress."""
+        """Work out the next events for the subscriber, and add them to its buffer. Returns False if
+        nothing can be sent without waiting."""
         if self._erased and not self._is_over:
             self._ready.append(Frame("erased", None, b'{"seq":%d}' % self._erased.popleft()))
             return True
@@ -286,8 +301,8 @@ class Subscription:
         return False
 
     def _send_again(self) -> bool:
-        """Arrange to resend the messages that have changed since the consumer got them. Returns
-        whether any frames are now buffered."""
+        """Arrange to resend the messages that have changed since the subscriber received them, such
+        as a streaming answer. Returns whether any events are now ready to send."""
         revised, self._revised = self._revised, {}
         has, context = self._tree.branch(self._position), self._context()
         for seq in sorted(seq for seq in revised if seq in has):
@@ -329,7 +344,8 @@ class Subscription:
         return True
 
     async def _read_cold(self, first: int, last: int) -> list[BodyRow]:
-        """Read about `BYTES_PER_PULL` of the messages [first, last], which begin in the archive."""
+        """Read old messages for the subscriber from the archive, from seq `first` up to at most
+        `last`. Stops after about `BYTES_PER_PULL` bytes."""
         if (context := self._context()) is None:
             return []
         replica, ranges = self._replica, [(first, last)]
@@ -337,8 +353,8 @@ class Subscription:
         return list(with_patches(replica, context, rows))
 
     def _context(self) -> Context | None:
-        """Look up the subscribed context, or return None after a purge. No reference is kept, so
-        that the context can be unloaded."""
+        """Return the subscribed context, or None if it has been permanently erased. It is looked up
+        each time, so that an idle subscription does not keep it in memory."""
         context = self._replica.context(self._context_id)
         return context if context is not None and context.ordinal == self._ordinal else None
 
@@ -347,8 +363,8 @@ class Subscription:
         return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
-        """Buffer the messages in `rows` for the subscriber, and move its position to the seq
-        `upto`. Stops at an earlier message once `BYTES_PER_PULL` is reached."""
+        """Queue the messages in `rows` for the subscriber, and record that it has caught up to the
+        seq `upto`. If they exceed `BYTES_PER_PULL`, the rest are left for a later read."""
         size = 0
         for seq, body in rows:
             self._ready.append(self._frames.frame(seq, body))
@@ -368,18 +384,19 @@ class Subscription:
                 del self._replica.followed[self._context_id]
 
     def fail(self, error: Exception) -> None:
-        """End the subscription; `next` raises this error."""
+        """Close the subscription, and make any current or later call to `next` raise `error`."""
         self._error = error
         self.close()
         self._wake.set()
 
     def stop(self) -> None:
-        """Wake the consumer because the replica stopped."""
+        """Wake the task that is waiting for events, so that it notices that the shard's replica has
+        stopped."""
         self._wake.set()
 
 
 def notify_subscriptions(replica: Replica, event: Event) -> None:
-    """Pass an event to the subscriptions to its context on this replica."""
+    """Report a change in a context (`event`) to all subscribers of that context on this replica."""
     subscriptions = replica.followed.get(event.context_id)
     if not subscriptions:
         return
@@ -394,22 +411,21 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
 
 
 class _MessageFrames:
-    """Encodes messages as events for one subscriber. It remembers the last message sent, so that a
-    growing message can be sent as a `delta` event with only the changes.
-
-    Invariant: a delta applies to the last whole message plus the deltas since. A change that
-    involves a file is sent as a whole message, because only those get the file's contents inserted.
-    """
+    """Encodes messages as events for one subscriber. It remembers the last message as the
+    subscriber has it, so that a streaming message can be updated with a small `delta` event instead
+    of being resent in full."""
 
     def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:
         self._format, self._piece_of = format, piece_of
         self.seq = 0
-        """The seq of the last message sent; 0 if the next frame must be a whole message."""
+        """The seq of the message that was last sent to the subscriber. Further changes to that
+        message can be sent as diffs. 0 if no message is remembered."""
         self._body = b""
-        """The stored JSON of the last message sent."""
+        """The stored JSON of the message that was last sent to the subscriber, kept to compute a
+        diff when that message changes."""
         self._decoded: _Decoded | None = None
-        """The last message as the consumer has it, including unsaved text. It is decoded only when
-        needed."""
+        """The decoded form of the message that was last sent to the subscriber, including any text
+        streamed since it was saved. None until it is needed."""
 
     @property
     def size_bytes(self) -> int:
@@ -417,19 +433,19 @@ class _MessageFrames:
 
     @property
     def is_large(self) -> bool:
-        """Whether the last message sent is large or has files. Subscribers then get only its
-        changes, instead of the whole message each time it is saved."""
+        """Whether the message that was last sent to the subscriber is too costly to resend in full
+        on every save, because it is large or has attached files."""
         return len(self._body) > REPEATED_BYTES_MAX or may_have_files(self._body)
 
     def forget(self) -> None:
-        """Forget the last message sent, so that its next update is sent in full instead of as a
-        diff."""
+        """Drop the copy of the message that was last sent to the subscriber. The next update of
+        that message is then sent in full instead of as a diff."""
         self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """Build the event for a stored message, including any text streamed since it was saved. The
-        event is a diff if the subscriber has just received the same message, and otherwise the
-        whole message."""
+        """Build the event that sends a stored message to the subscriber, including any text
+        streamed since it was saved. If the previous event was for the same message, only a diff is
+        sent where possible."""
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:
             self.seq, self._body, self._decoded = seq, body, None
@@ -472,20 +488,26 @@ class _MessageFrames:
         data = encode_json(
             {"seq": self.seq, "revision": new.get("revision", 0), "changes": changes}
         )
+        # A change that involves a file is sent as a whole message, because only those get the
+        # file's contents inserted.
         has_stub = SIGN.encode() in data and may_have_files(self._body)
         return None if has_stub else Frame("delta", self.seq, data)
 
 
 class _Decoded(NamedTuple):
-    """A decoded message, both in its stored form and converted to the stream's format."""
+    """A message for a subscriber, in two forms: `message` as it is stored, and `shown` in the
+    format that the subscriber has asked for."""
 
     message: dict[str, Any]
     shown: dict[str, Any]
 
 
 def shown(stored: dict[str, Any], format: str) -> dict[str, Any]:
-    """Convert a stored message to a stream's format. For an SDK's format, the result is `{"seq",
-    "messages"}`, plus `revision`, `live`, `erased` and `hidden` where they are set."""
+    """Convert a stored message to the `format` that a subscriber has asked for.
+
+    The store's own format needs no conversion. For others, such as `openai`, the result is `{"seq":
+    ..., "messages": [...]}`, plus any status fields that the message has, such as `erased`.
+    """
     if format == formats.PARTS:
         return stored
     position: dict[str, Any] = {

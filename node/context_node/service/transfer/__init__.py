@@ -1,1 +1,2 @@
-"""Backups, restores from a backup or from the archive, and forks."""
+"""Copies whole contexts: makes backups, restores from a backup or the archive, and forks a chat
+into a new one."""

@@ -3,8 +3,8 @@
 `contextstore backup create` fetches each shard's data in pages. To leave time for clients, the node
 reads one page at a time and then pauses, however many backups are running.
 
-`contextstore backup restore` sends each shard its data in numbered parts, which `Loads` stores.
-Every step can safely be repeated.
+`contextstore backup restore` sends each shard its data in numbered pieces. Every step can safely be
+repeated.
 """
 
 import asyncio
@@ -61,18 +61,20 @@ from context_node.storage.errors import StorageError
 from context_windows.compaction.revisions import OLDEST_REVISION
 
 PAUSE_FACTOR = 2.0
-"""The pause after reading a page of a backup, as a multiple of the time that the read took."""
+"""Throttles backups to leave time for client requests. After each read for a backup, the node
+pauses for this many times as long as the read took."""
 
 PAUSE_S_MAX = 0.25
 
 SHARDS_AT_ONCE = 32
 
 PURGED_AT_ONCE = 25
-"""A restore purges again the contexts that were erased after the backup was made. This is how many
-it purges at once; more would block other requests for too long."""
+"""Contexts that were erased after a backup was made must be erased again when it is restored. This
+is the batch size for doing so, kept small so that other requests are not blocked for long."""
 
 REMOVED_AT_ONCE = 100
-"""Number of contexts that one call removes from each shard, to cancel a restore."""
+"""Cancelling a restore deletes the contexts restored so far. This is how many are deleted from a
+shard in one batch."""
 
 
 Result = TypeVar("Result")
@@ -80,7 +82,8 @@ Result = TypeVar("Result")
 
 @dataclass(kw_only=True, eq=False)
 class Backups(Operations):
-    """The operations of backups, and of `/v1/cluster/restore`."""
+    """The operations that read a cluster's data for a backup, and that restore a backup
+    (`/v1/cluster/restore`)."""
 
     loads: Loads
     erasures: MessageErasures
@@ -101,8 +104,8 @@ class Backups(Operations):
     _next_page_at_s: float = 0.0
 
     async def backup_origin(self) -> Origin:
-        """Describe this cluster for a new backup: its id, shard count, time and versions. Raises
-        `Unavailable`."""
+        """Return the details that a new backup records about this cluster, such as its id, its
+        number of shards and the current time. Raises `Unavailable` if the node is not ready."""
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
         restored = await self.shard_origin(0)
         # Until an upgrade is finalized, the previous release can restore the backup too.
@@ -111,8 +114,8 @@ class Backups(Operations):
 
     @read(On.SHARD_REPLICA)
     async def shard_origin(self, shard: int) -> Restored | None:
-        """Return which cluster a shard was restored from, or None if it has no completed
-        restore."""
+        """If a shard was restored from a backup, return which cluster that backup came from.
+        Returns None if it was never restored, or if the restore is still running."""
         replica = await self.shards.current(shard)
         progress = replica.machine.restore
         if progress.is_running or not progress.backup:
@@ -212,8 +215,12 @@ class Backups(Operations):
         return ClusterRestore(await self._on_all_shards(self.shard_restore))
 
     async def begin_restore(self, backup: str, policies: list[PolicyRecord]) -> ClusterRestore:
-        """Start a restore: close all shards to clients, and add the backup's policies. Idempotent.
-        Raises `Unprocessable`, with nothing changed, if the cluster already has other contexts."""
+        """Begin restoring a backup: make all shards refuse client requests, and add the backup's
+        policies. Safe to repeat.
+
+        Raises `Unprocessable`, and changes nothing, if the cluster has contexts that are not from
+        this backup.
+        """
         await self._check_policies(policies)
         found = await self.get_restore()
         check_can_restore(found, backup)
@@ -229,9 +236,12 @@ class Backups(Operations):
         return await self._add_policies(backup, policies)
 
     async def cancel_restore(self, actor: Actor) -> ClusterRestore:
-        """Cancel an unfinished restore, removing one batch of its contexts for each call and
-        finally reopening the shards. Repeat until no shard `is_running`. Restored policies and
-        audit events stay."""
+        """Cancel an unfinished restore, and return its state in each shard.
+
+        Each call deletes one batch of the restored contexts, and the last call reopens the shards
+        to clients. Repeat it until no shard reports `is_running`. Restored policies and audit
+        events are kept.
+        """
         found = await self.get_restore()
         if not any(one.is_running for one in found.shards):
             return found
@@ -265,8 +275,8 @@ class Backups(Operations):
         return False
 
     async def add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
-        """Restore the `policies` of the backup or archive `name`, and copy them to all shards.
-        Repeating the call changes nothing."""
+        """Add the policies from a backup or an archive to the cluster, and copy them to all shards.
+        `name` identifies the backup or archive. Repeating the call changes nothing."""
         await self._check_policies(policies)
         return await self._add_policies(name, policies)
 
@@ -277,9 +287,12 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def restore_part(self, shard: int, part: LoadPart) -> None:
-        """Store the next part of a backup in a shard. An empty part ends the restore, and a
-        repeated part is ignored. Raises `Unprocessable` for invalid rows, a missing part, or a
-        restore that has not begun."""
+        """Store the next piece of a backup that is being restored into a shard. The pieces are
+        numbered, and a repeated one is ignored. An empty piece ends the shard's restore.
+
+        Raises `Unprocessable` if the data is invalid, a piece was skipped, or the restore has not
+        begun.
+        """
         replica = await self.shards.current(shard)
         if not is_restoring(replica.machine.restore, part.name):
             return
@@ -318,8 +331,9 @@ class Backups(Operations):
     async def restore_events(
         self, shard: int, backup: str, total: int, skipped: int, events: list[AuditEvent]
     ) -> None:
-        """Store a batch of a backup's audit events in a shard. Raises `Unprocessable` if the
-        restore has not begun."""
+        """Restore a batch of audit events from a backup into a shard. Of the `total` events to
+        restore, `skipped` come before this batch. Raises `Unprocessable` if the restore has not
+        begun."""
         replica = await self.shards.current(shard)
         is_restoring(replica.machine.restore, backup)
         accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))
@@ -331,8 +345,8 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def close_shard(self, shard: int, backup: str) -> None:
-        """Close a shard to clients, to begin its restore. Raises `Unprocessable` if it already has
-        other contexts."""
+        """Make a shard refuse client requests, so that `backup` can be restored into it. Raises
+        `Unprocessable` if the shard has contexts that are not from this backup."""
         replica = await stored_replica(self.shards, shard)
         check_can_restore(ClusterRestore([_describe(replica)]), backup)
         if replica.machine.restore.backup != backup:
@@ -343,7 +357,8 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def reopen_shard(self, shard: int, backup: str) -> None:
-        """Reopen a shard that was closed for a restore, unless it has already received data."""
+        """Let a shard serve clients again after a restore was called off. Has no effect if the
+        shard has already received data from the backup."""
         await self.shards.replica(shard).propose(EndRestore(self.now_ms(), backup, 0, True))
 
     @write(On.SYSTEM_LEADER)
@@ -372,8 +387,9 @@ class Backups(Operations):
             await check_countable(record.preamble, self.policies.defaults.tokenizer)
 
     async def _on_all_shards(self, call: Callable[[int], Awaitable[Result]]) -> list[Result]:
-        """Run `call` for every shard in concurrent batches, and return the results in order. An
-        error is raised once its batch has finished."""
+        """Run `call(shard)` for every shard, `SHARDS_AT_ONCE` at a time, and return the results in
+        shard order. If a call fails, its error is raised after the other running calls have
+        finished."""
         results: list[Result] = []
         for first in range(0, self.shards.count, SHARDS_AT_ONCE):
             shards = range(first, min(first + SHARDS_AT_ONCE, self.shards.count))
@@ -382,8 +398,8 @@ class Backups(Operations):
 
 
 def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord], bool]]:
-    """Split policies into batches for one log entry each. Yields each batch, and whether it is the
-    last."""
+    """Split policies into batches that are small enough for one Raft log entry each. Yields
+    `(batch, is_last)`."""
     start = size_bytes = 0
     for end, record in enumerate(records, 1):
         size_bytes += record.size_bytes
@@ -394,7 +410,8 @@ def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord
 
 
 def _time_if_ahead(backup: str, now_ms: int) -> int:
-    """Return the start time encoded in a backup's id if it is in the future, and otherwise 0."""
+    """Detect a backup that was made under a clock that ran ahead. Returns the backup's start time
+    in milliseconds, taken from its id, if that time is still in the future. Otherwise returns 0."""
     with suppress(ValueError):
         if (started_ms := catalog.started_by_ms(backup)) > now_ms + SKEW_MS:
             return started_ms

@@ -1,10 +1,12 @@
-"""Creates forks: contexts that begin with a copy of one branch of another context.
+"""Creates forks. A fork is a new context that starts as a copy of another chat (its *source*), up
+to a chosen message.
 
 The node that gets the request reads the source in batches, and uploads them to the fork's shard.
 The fork becomes visible only when it is complete.
 
-If a message of the source is erased during the copy, the copy starts over. So every fork either
-lacks the erased text, or was finished in time to be listed in the erasure's response (H8).
+If a message of the source is erased meanwhile, the copy starts over. So a fork can contain erased
+text only if it was complete before the erasure, and the client is then told about that fork
+(promise H8 in docs/promises.md).
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -73,22 +75,27 @@ from context_windows.window.ranges import Range, without
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
-"""The most messages or past windows that are copied to a fork in one batch."""
+"""When a chat is copied (forked), this is the most messages, or earlier versions of its window, to
+copy in one batch."""
 
 
 class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
-    """The message at which a fork splits off, and the source's state when the copy began."""
+    """Says how much of a chat to copy into a fork: everything up to message `seq`. The other fields
+    describe the original chat when copying began, so that changes such as an erasure can be
+    detected."""
 
     incarnation: int
     erasures: int
-    """How many erasures the source context had when the copy began. If another happens, the copy
-    starts over, so that the fork does not get the erased text."""
+    """How many messages had been erased in the original chat when forking (copying) it began. If
+    this number changes, the copy starts over, so that it does not keep the erased text."""
     seq: int
     version: int
-    """The fork gets copies of the source context's past windows up to this version."""
+    """A context keeps the earlier versions of its window. This is the newest version that is copied
+    when the context is forked."""
     withheld_seq: int = 0
-    """The source's messages up to this seq are hidden from the user's other chats, because a fact
-    from them was forgotten. The fork inherits this restriction."""
+    """The seq up to which the original chat is hidden from searches by the user's other chats, or
+    0. Messages are hidden in this way when the user asks to forget a fact from them, and a copy
+    (fork) of the chat must hide them too."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -101,12 +108,13 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     rewrites: tuple[Rewrite, ...]
     base_version: int
     too_old: tuple[Range, ...]
-    """The seq ranges of messages that were too old to be loaded into the fork's first window."""
+    """A fork (a copy of a chat) may have to build its first window from the history, and reads only
+    a limited amount for that. These are the seq ranges of the older messages that were not read."""
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
     opened: dict[int, CopiedMessage]
-    """Copies of the source's messages that were still streaming when the fork began, keyed by seq.
-    The fork keeps this text, even if the originals go on growing."""
+    """Snapshots of the messages that were still streaming when the chat was forked (copied), keyed
+    by seq. The fork keeps this text, even if the originals go on growing."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -168,9 +176,12 @@ class Forks(Operations):
         name: str,
         on_progress: Callable[[], None],
     ) -> tuple[int, Completion]:
-        """Upload the source's messages, past windows and files to the fork's shard. Returns what
-        `finish_load` needs to create the fork: the number of batches sent, and the fork's final
-        state."""
+        """Copy a chat's messages, earlier windows and files to the shard of its new copy,
+        `fork_id`. `name` identifies the upload.
+
+        Returns the number of batches sent and the new context's final state. Pass both to
+        `finish_load` to make the context visible.
+        """
         meta, copy, parts = plan.meta, ContextCopy(), 0
         start = Upload(fork_id, source_id=source_id)
         try:
@@ -194,7 +205,8 @@ class Forks(Operations):
     async def _batches(
         self, source_id: str, plan: ForkPlan, copy: ContextCopy
     ) -> AsyncIterator[RowBatch]:
-        """Yield a fork's messages, past windows and files in batches. There is always at least one
+        """Read the data of a chat that is being forked (copied), and yield it in batches for
+        upload: its messages, earlier windows and attached files. Always yields at least one
         batch."""
         point, version = plan.point, 0
         while version <= point.version or copy.last_seq < point.seq:
@@ -218,9 +230,13 @@ class Forks(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_fork(self, fork_id: str, key: KeyUse | None) -> ContextView | None:
-        """Detect a retried fork request: return the context `fork_id` if it was created with this
-        idempotency `key`, or None if it does not exist. Otherwise raises `ContextExists` or
-        `IdempotencyConflict`."""
+        """Check whether a request to fork (copy) a chat is a retry of one that has already
+        succeeded.
+
+        Returns the context `fork_id` if it was created with this idempotency `key`, or None if it
+        does not exist. Raises `ContextExists` or `IdempotencyConflict` if a different request
+        created it.
+        """
         try:
             replica, context = await find_context(self.shards, fork_id)
         except ContextNotFound:
@@ -232,8 +248,9 @@ class Forks(Operations):
 
     @read(On.SHARD_REPLICA)
     async def plan_fork(self, source_id: str, request: Fork) -> ForkPlan:
-        """Work out a fork's initial settings and window from the source context. The window is the
-        one that the source had at the last message to be copied."""
+        """Work out the initial settings and window for a copy (fork) of the chat `source_id`. If
+        the chat is copied only up to some message, the copy gets the window as it was at that
+        message."""
         replica, source = await find_with_memory(self.shards, source_id)
         old = replica.machine.live_meta(source).copy()
         seq = old.head_seq if request.seq is None else request.seq
@@ -287,8 +304,8 @@ class Forks(Operations):
     async def fork_messages(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[CopiedMessage]:
-        """Read the next batch of messages for a fork, from seq `first`. Raises `Stale` if the
-        source has had an erasure since the copy began."""
+        """Read the next batch of messages from a chat that is being forked (copied), starting at
+        seq `first`. Raises `Stale` if one of its messages has been erased since copying began."""
         replica, source = await find_context(self.shards, source_id)
         branch, last = source.meta.tree.branch(point.seq), min(point.seq, first + SLICE_ROWS - 1)
         histories, rows, size = self.loader.histories, list[StoredMessage](), 0
@@ -312,9 +329,8 @@ class Forks(Operations):
     async def fork_rewrites(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[tuple[int, bytes]]:
-        """Read the next batch of a context's past windows to copy into a fork, as (version, encoded
-        window). Windows of other branches are replaced by placeholders, because they may summarize
-        messages that the fork does not get."""
+        """Read the next batch of stored earlier windows from a chat that is being forked (copied),
+        starting at version `first`. Returns `(version, encoded window)` pairs."""
         replica, _ = await find_context(self.shards, source_id)
         await replica.flusher.stored()
         source = _unchanged(replica, source_id, point)
@@ -326,6 +342,8 @@ class Forks(Operations):
             # The record of a restore is for the same branch as the next.
             rewrites = (read_rewrite(row.record) for row in rows)
             head = next((each.head_seq for each in rewrites if each.last_seq >= 0), -1)
+            # A window of another branch becomes a placeholder, because it may summarize messages
+            # that the fork does not get.
             found.append((version, record if not head or head in branch else _UNKNOWN))
             size += len(record)
         return found
@@ -335,9 +353,12 @@ _UNKNOWN = encode_rewrite(RewriteRecord(-1, []))
 
 
 def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
-    """Return the context that is being forked, after checking that the copy so far is still valid.
-    Raises `ContextNotFound` if it was purged, and `Stale` if messages have since been erased or
-    hidden from the user's other chats."""
+    """Return the context that is being forked (copied), after checking that the data copied so far
+    is still valid.
+
+    Raises `ContextNotFound` if the context is gone. Raises `Stale` if the copy must start over, for
+    example because a message has been erased.
+    """
     source = replica.context(source_id)
     if source is None or source.meta.incarnation != point.incarnation:
         raise not_found(source_id)
@@ -351,8 +372,12 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
 def _open_messages(
     replica: Replica, source: Context, old: ContextMeta, branch: Branch
 ) -> dict[int, CopiedMessage]:
-    """Copy the messages on `branch` that are still streaming, for a fork, keyed by seq. Raises
-    `Stale` if any has changed since `old`, the source's state when the fork began."""
+    """Take snapshots of the messages that are still streaming in a chat that is being forked
+    (copied), and return them by seq. Only the seqs in `branch` are considered.
+
+    `old` is the chat's state when copying began. Raises `Stale` if one of the messages has changed
+    since.
+    """
     found = {}
     for then in (each for each in old.opened if each.seq in branch):
         now = source.meta.open_message(then.seq)
@@ -365,8 +390,8 @@ def _open_messages(
 
 
 def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
-    """Derive a fork's settings and counters from `old`, those of its source. The timestamps and the
-    window are set later, when the copy is complete."""
+    """Build the settings and counters for a copy (fork) of a chat from those of the original,
+    `old`. The timestamps and the window are set later, when the copy is complete."""
     # If a message was saved again after later ones had arrived, its version may be beyond the fork
     # point's.
     version = 1 + (old.version if old.history.overlapped_seq else point.version)
@@ -389,8 +414,8 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
 
 
 def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max: int) -> bytes:
-    """Encode a fork's metadata, adding where it was forked from. Raises `TooLarge` above
-    `bytes_max`."""
+    """Encode the metadata for a copy (fork) of a chat as JSON, adding the original's id and the seq
+    at which it was split off. Raises `TooLarge` if the result exceeds `bytes_max`."""
     metadata = encode_json({**given, FORKED_FROM: source_id, FORKED_AT_SEQ: seq})
     if len(metadata) > bytes_max:
         raise TooLarge(
@@ -405,9 +430,11 @@ def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max
 def _own_rewrites(
     rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
 ) -> tuple[Rewrite, ...]:
-    """Return a fork's list of the seq ranges in which the window was changed after the model saw
-    it, for example by a compaction. It is the source's list, plus everything from `changed_seq`
-    on."""
+    """A context keeps a list of the seq ranges in which its window was rewritten, for example by
+    compaction. Build that list for a copy (fork) of a chat from the original's list, `rewrites`.
+
+    If the copy's window differs from the original's, `changed_seq` is where the difference begins.
+    """
     if changed_seq is not None:
         rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
     # Clip the ranges at the fork point, because later seqs mean different messages in the fork.
@@ -418,11 +445,11 @@ def _own_rewrites(
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
-    """Make a fork's first window store the text of its recent summaries itself.
+    """Make a copied (forked) chat's window, `extents`, independent of data that was not copied.
 
-    A window normally refers to the past window in which a summary first appeared. But the fork gets
-    no past windows from version `lacks_from` on, so those references are redirected to its own
-    `version`.
+    A window refers to earlier window versions for the text of its summaries, but the copy lacks all
+    versions from `lacks_from` on. The affected summaries are therefore stored with the copy's own
+    first `version`.
     """
     return [
         replace(extent, origin=(version, position))

@@ -1,11 +1,12 @@
-"""Bulk-loads whole contexts into a shard, for forks and for restores from a backup or the archive.
+"""Writes whole contexts into a shard in bulk, to fork (copy) a chat or to restore from a backup or
+the archive. The code calls such an upload a *load*, and sends it in numbered *parts*.
 
     await loads.load_rows(shard, LoadPart(name, 1, [batch]), Upload(context_id))
     view = await loads.finish_load(context_id, name, 1, completion)
 
-Backups and archives can be edited, so their rows are not trusted. The shard's leader validates
-everything before proposing it (S1), and adapts the records to the shard. A context that passes has
-all its messages, and every replica can load it. `state.apply.loads` applies the commands.
+Someone may have edited a backup or the archive, and bad data in the Raft log could stop a shard
+(see promise S1 in docs/promises.md). So the leader first checks that each context is complete and
+readable. `state.apply.loads` then applies the commands.
 """
 
 from dataclasses import dataclass
@@ -59,37 +60,44 @@ from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range
 
 MESSAGE_BYTES_MAX = 64 << 20
-"""Maximum size of a message after decompression."""
+"""The maximum decompressed size of a message that is being restored or copied. A larger one is
+rejected as damaged."""
 
 STEP_MESSAGES = 100
-"""Number of messages that are checked before other requests may run."""
+"""How many restored or copied messages are validated at a time, before yielding to other
+requests."""
 
 
 class _LoadChecker:
-    """Validates one part of the data that a restore or a fork uploads to a shard. The earlier parts
-    must already be in the shard's database."""
+    """Validates data before it is written to a shard by a restore or a fork (a copy of a chat). The
+    data arrives in pieces, and each instance checks one. All earlier pieces must already be in the
+    shard's database."""
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
-        """The newest time at which one of the checked contexts was written."""
+        """The latest modification time, in Unix milliseconds, among the uploaded contexts validated
+        so far."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
-        """The instructions and tools of the checked contexts, each with its tokenizer."""
+        """The system instructions and tool definitions found in the uploaded contexts, each paired
+        with its context's tokenizer. They are collected to verify later that their tokens can be
+        counted."""
         self._replica = replica
         self._store = replica.store
         self._shards = shards
         self._load = replace(load, chunks=dict(load.chunks))
-        """How many messages and file chunks of the upload have been seen so far, to check that the
-        next batch follows without a gap."""
+        """Tracks how many messages and file chunks of a restored or copied context have arrived, to
+        check that the next batch follows without a gap."""
         self._batches: list[RowBatch] = []
-        """The batches seen so far for the context that is being checked."""
+        """The batches of data received so far for the uploaded context that is currently being
+        validated."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
         self._ids: set[str] = set()
         self._messages_bytes = 0
 
     async def check(self, batches: list[RowBatch]) -> list[RowBatch]:
-        """Validate uploaded batches of a restore or a fork, and return them ready to be stored in
-        this shard. Raises `Unprocessable` for invalid data."""
+        """Validate batches of data from a restore or a fork (a copy of a chat), and return them
+        ready to be stored in this shard. Raises `Unprocessable` for invalid data."""
         checked: list[RowBatch] = []
         for batch in batches:
             try:
@@ -143,9 +151,9 @@ class _LoadChecker:
             self._chunks.setdefault((digest, number), data)
 
     async def _ended(self, end: ContextEnd) -> ContextEnd:
-        """Validate the last piece of an uploaded context, which holds its settings and window,
-        against the messages and files before it. Returns that piece ready to be stored in this
-        shard."""
+        """Finish validating a restored or copied context. Its settings and window arrive last, in
+        `end`, and must agree with the messages and files that came before. Returns `end`, adapted
+        for storage in this shard."""
         _require(shard_for(end.id, self._shards) == self._replica.shard, "wrong shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
             is_new = end.id not in self._ids and self._store.context_by_id(end.id) is None
@@ -216,15 +224,23 @@ class _LoadChecker:
 
 @dataclass(kw_only=True, eq=False)
 class Loads(Operations):
-    """The operations that bulk-load contexts for restores and forks. They raise `Unprocessable` for
-    invalid rows, `ContextExists`, and `Stale` if the upload was ended."""
+    """The operations that write whole contexts into a shard in bulk, to restore them or to copy a
+    chat.
+
+    They raise `Unprocessable` for invalid data, `ContextExists` if the id is taken, and `Stale` if
+    the upload has been aborted.
+    """
 
     @write(On.SHARD_LEADER)
     async def restore_context(
         self, context_id: str, part: LoadPart, completion: Completion | None, actor: Actor
     ) -> None:
-        """Store one part of a context that is being restored from the archive. The last part comes
-        with `completion`, and makes the context visible. Sending a part again has no effect."""
+        """Store one piece of a context that is being restored from the archive. Sending a piece
+        again has no effect.
+
+        With the last piece, pass the context's settings and window as `completion`. The context
+        then becomes visible to clients.
+        """
         replica = self.shards.replica_for(context_id)
         await replica.read_barrier()
         if completion is not None and (present := replica.context(context_id)) is not None:
@@ -240,8 +256,8 @@ class Loads(Operations):
 
     @write(On.SHARD_LEADER)
     async def load_rows(self, shard: int, part: LoadPart, start: Upload | None) -> None:
-        """Validate and store the next part of a restore or a fork. A repeated part is ignored.
-        `start` describes the upload to begin if this is its first part."""
+        """Validate and store the next piece of data of a restore or a fork (a copy of a chat). A
+        repeated piece is ignored. To begin a new upload with this piece, describe it in `start`."""
         await reserve_memory(_unpacked_size(part))
         await take_turn()
         replica = await stored_replica(self.shards, shard)
@@ -272,8 +288,12 @@ class Loads(Operations):
         key: KeyUse | None = None,
         too_old: tuple[Range, ...] = (),
     ) -> ContextView:
-        """Finish restoring or forking a context, after all `parts` of the upload `name` are stored.
-        Validates its settings and window in `completion`, and makes it visible to clients."""
+        """Finish restoring or copying a context, and make it visible to clients.
+
+        Call this once all its data has been uploaded. `name` identifies the upload, and `parts` is
+        the number of pieces sent. `completion` holds the context's settings and window, which are
+        validated first.
+        """
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
         if (load := replica.machine.uploads.get(name.encode())) is None:
             raise Stale(INTERRUPTED, retry_after_s=1)
@@ -306,9 +326,9 @@ class Loads(Operations):
     async def _count(
         self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
-        """Check that the tokenizers and policies of uploaded contexts exist, or raise
-        `Unprocessable`. Also counts the tokens of those policies' instructions and tools, if the
-        shard lacks the counts."""
+        """Make sure that the shard can count tokens for the restored or copied contexts that
+        `checker` has validated. Raises `Unprocessable` if one of them uses an unknown tokenizer or
+        policy."""
         for preamble, tokenizer in checker.preambles:
             await check_countable(preamble, tokenizer)
         for ref, tokenizer in {(one.policy.ref, one.tokenizer) for one in checker.configs}:
@@ -319,12 +339,13 @@ class Loads(Operations):
                     f"The policy {ref!r} is missing. Create it, and run the command again.",
                     name=ref,
                 )
+            # The context may be the first in this shard to use its policy with its tokenizer.
             await count_policy(replica, ref, tokenizer, self.now_ms())
 
 
 async def check_countable(preamble: Preamble, tokenizer: str) -> None:
-    """Raise `Unprocessable` unless this release has the tokenizer, and can count the given
-    instructions and tools."""
+    """Raise `Unprocessable` if `tokenizer` is unknown, or if the restored instructions and tools in
+    `preamble` are too malformed to count their tokens."""
     if tokenizer not in tokens.TOKENIZERS:
         raise Unprocessable(f"This version has no tokenizer {tokenizer!r}.", field="tokenizer")
     try:

@@ -1,2 +1,2 @@
-"""Reads current and past windows, renders them in providers' formats, and loads old messages back
-into them. Also removes a window's quotes from another chat when the original is deleted."""
+"""Everything that reads or rebuilds a context's window: rendering it in a provider's format,
+caching the result, reconstructing earlier versions, and bringing old messages back into it."""

@@ -1,11 +1,12 @@
-"""Loads old messages from the history so that they can return to a window, for example after the
-budget was raised, a message was pinned, or the user switched branches.
+"""Loads old messages from the history so that they can return to a window, for example because the
+budget was raised or a message was pinned.
 
-The messages come from memory, the database or the archive, without erased content (H8). Those that
-were appended under an earlier model get new token counts (W1).
+The messages come from memory, the database or the archive, and never include erased content. If the
+context has changed models since they were appended, their tokens are counted again. See promises H8
+and W1 in docs/promises.md.
 
-Loading takes time. So the caller first captures the window's state with `window_basis` and puts
-that into its command, which is then rejected if the window was rewritten in the meantime.
+Other writes may change the window while messages are loading. So call `window_basis` first, and put
+its result into the Raft command as a precondition.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -53,7 +54,8 @@ from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
-"""How many bytes to search on each side of a message for its matching tool calls and results."""
+"""An old message can return to the window only together with its matching tool calls and results.
+This is how many bytes of history are searched for those, before and after the message."""
 
 
 REPLAYED_HERE_MAX = 50
@@ -61,12 +63,16 @@ REPLAYED_HERE_MAX = 50
 than this, the replay runs in a thread instead of on the event loop."""
 
 Recounter = Callable[[Sequence[Item], str, str, bytes], Awaitable[tuple[Recount, ...]]]
-"""A function that counts the tokens of window items, given a tokenizer, a model and the tools."""
+"""A function that recounts the tokens of a window's messages and summaries. Its arguments are those
+entries, a tokenizer's name, a model's name, and the tool definitions as JSON."""
 
 
 class WindowLoader:
-    """Loads old messages for the windows on one node. Unless noted, methods raise
-    `ArchiveUnavailable`, or `ContextNotFound` if the context is purged during the read."""
+    """Loads old messages from a chat's history so that they can return to its window.
+
+    Unless noted otherwise, methods raise `ArchiveUnavailable` if the archive is needed but down,
+    and `ContextNotFound` if the context is erased during the read.
+    """
 
     def __init__(self, histories: HistoryReader, recount: Recounter, rules: Rules) -> None:
         self.histories = histories
@@ -76,7 +82,8 @@ class WindowLoader:
     async def newest(
         self, replica: Replica, context: Context, branch: Branch
     ) -> list[StoredMessage]:
-        """Return enough of a branch's newest messages to fill a window, oldest first."""
+        """Load the newest of the messages whose seqs are in `branch`, enough to fill the context's
+        window. Returns them oldest first."""
         messages: list[StoredMessage] = []
         tokens = size = 0
         end = branch.head + 1
@@ -116,7 +123,8 @@ class WindowLoader:
         return tuple(await self._counted(replica, context, find_unit(around, seq, call_id)))
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Return `seq` and the seqs of the messages that contain only results of its tool calls."""
+        """Return `seq`, followed by the seqs of the messages that hold the results of that
+        message's tool calls. Messages that also contain anything else are left out."""
         meta = context.meta
         (row,) = await self.histories.stored_messages(replica, context, [(seq, seq)])
         if not (ids := {each.call_id for each in recent_info(row.info).parts if opens_call(each)}):
@@ -130,11 +138,12 @@ class WindowLoader:
         ]
 
     async def with_late_answers(self, replica: Replica, context: Context, seq: int) -> int:
-        """Return the seq from which a new branch after message `seq` should really continue.
+        """Return the last message to keep when a chat is rewound to message `seq`. That is usually
+        `seq` itself.
 
-        A user may send message `seq` while the previous question is still being answered. That
-        answer is then stored after `seq`, but belongs before it. In this case the answer's last seq
-        is returned, so that the new branch keeps the answer.
+        However, a user may have sent message `seq` while the previous question was still being
+        answered. That answer was then stored after `seq`, although it belongs before it. In this
+        case, the seq of the answer's last message is returned.
         """
         meta, last = context.meta, seq
         while 0 < last < meta.last_seq and meta.tree.parent(last + 1) == last:
@@ -149,11 +158,11 @@ class WindowLoader:
     async def calls(
         self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
     ) -> tuple[FoundCall, ...]:
-        """Load tool calls that have left the window, because their results have now arrived and
-        need them.
+        """Load tool calls from the history, for when a tool result arrives after its call has left
+        the window. Only the newest `CALL_REACH` messages are searched.
 
-        Searches the branch's newest `CALL_REACH` messages. Returns one entry for each call id,
-        which has no messages if the call was not found or the archive is down.
+        Returns one entry for each of the `call_ids`. An entry has no messages if its call was not
+        found or the archive is down.
         """
         await reserve_memory(context.meta.history.size_bytes)
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
@@ -170,9 +179,12 @@ class WindowLoader:
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
-        """Load what a context needs to continue from message `seq`, as when a user edits a message
-        or goes back to another branch. That is the window as it was at that message, with today's
-        pins and token counts. See docs/design/windows.md."""
+        """Prepare to continue a chat from the earlier message `seq`, as when a user edits a
+        question.
+
+        The result holds the window as it was at that message, updated for the currently pinned
+        messages and the current model. See docs/design/windows.md.
+        """
         if seq != context.meta.head_seq:
             await replica.load_window(context.id)
         # Checked again, because the head may have moved during the load.
@@ -188,11 +200,11 @@ class WindowLoader:
         seq: int,
         changed: Preamble | None = None,
     ) -> NewHead:
-        """Build the window for a chat that ends at message `seq`, using the settings and the list
-        of hidden messages in `meta`. Await `Replica.load_window` first.
+        """Build the window that a chat would have if it ended at message `seq`, under the settings
+        in `meta`. The caller must have awaited `Replica.load_window`.
 
-        If the settings are being changed, pass the context's new instructions and tools as
-        `changed`.
+        If the window is being rebuilt because the settings are changing, pass the new instructions
+        and tools as `changed`.
         """
         past, config = PastWindows(self.histories, replica, context), meta.config
         rules = replica.rules_in_force(self._rules)
@@ -248,8 +260,9 @@ class WindowLoader:
         extents: list[Extent],
         rows: Iterable[StoredMessage],
     ) -> list[Extent]:
-        """Update the token counts in a past window's stored layout (`extents`) for the current
-        model. `rows` are the window's messages."""
+        """Recount the tokens of an earlier window, in case the context has changed models since.
+        `extents` is that window in its stored form, and `rows` holds its messages. Returns the
+        updated `extents`."""
         if not meta.history.recounted_seq:
             return extents
         items = await _items_at(extents, {row.seq: row for row in rows})
@@ -260,8 +273,8 @@ class WindowLoader:
     async def recounts(
         self, meta: ContextMeta, tools: bytes, items: Iterable[Item]
     ) -> tuple[Recount, ...]:
-        """Recount the items whose token counts may come from an earlier model, using the model in
-        `meta` and the given tool definitions."""
+        """Return new token counts for those messages and summaries in `items` that may have been
+        counted for a model that the context no longer uses."""
         old = [
             item
             for item in items
@@ -283,8 +296,9 @@ class WindowLoader:
 
 
 def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
-    """Return the messages on `branch` whose full text the window's `items` already hold, keyed by
-    seq, so that they need not be read from storage."""
+    """Convert the messages in a window (`items`) back to their stored form, keyed by seq, to save
+    reading them from disk. Only messages whose full text is in memory and whose seq is in `branch`
+    are included."""
     return {
         at: StoredMessage(at, body, encode_info(info))
         for at, (body, info) in whole_messages(items).items()
@@ -293,8 +307,8 @@ def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage
 
 
 async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
-    """Rebuild a window's items from its stored layout (`extents`) and its messages, keyed by
-    seq."""
+    """Turn a window's stored form (`extents`), which refers to messages by seq, into a list of its
+    actual messages and summaries. `rows` supplies the messages."""
 
     def restore() -> list[Item]:
         messages = {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
@@ -306,11 +320,12 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """Simulate appending `items` to an empty window in order, compacting as `plan` requires.
-    Returns None if that changes nothing.
+    """Compact a rebuilt window as if its messages (`items`) had been appended in order under the
+    policy `plan`.
 
-    Otherwise returns the resulting window in its stored form, the seq ranges that were removed, and
-    those of them that the policy's rules skipped.
+    Returns None if no compaction is needed. Otherwise returns three things: the new window in its
+    stored form, the seq ranges of all removed messages, and the ranges of those that the policy's
+    rules skipped.
     """
     # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]
@@ -323,7 +338,8 @@ def _replayed(
 
 
 def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
-    """Return the items with exactly the messages in `pins` pinned."""
+    """Return a copy of a window's contents in which the messages whose seqs are in `pins` are
+    pinned, and all others are not."""
     return [
         edited(item, pinned=not item.pinned)
         if type(item) is MessageItem and item.pinned != (item.seq in pins)

@@ -1,11 +1,15 @@
-"""Reconstructs past windows: at a given version, or when a given message was the newest.
+"""Reconstructs a context's earlier windows: at a given version, or when a given message was the
+newest.
 
-Every change to a window other than an append, such as a compaction, is stored as a rewrite record.
-A past window is the last such record plus the messages appended after it.
+Whenever a window changes other than by an append, as in a compaction, a snapshot of it is stored (a
+`RewriteRecord`). An earlier window is the last snapshot before it, plus the messages appended since
+that snapshot.
 
-Some versions cannot be reconstructed. Only the final revision of a streamed message is stored, so
-the versions of its earlier saves are gone. So are the versions before a restore from the archive
-and, in a fork, those of other branches. `VersionGone` names the versions to try instead.
+Some versions cannot be reconstructed. They raise `VersionGone`, which suggests other versions:
+
+- Versions with a partly streamed message, because only the message's latest text is stored.
+- Versions from before the context was restored from the archive.
+- In a copy (fork) of a chat, versions that belong to branches that were not copied.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -73,12 +77,13 @@ PROMPT_MESSAGES_PER_READ = 4
 REWRITES_PER_SLICE = 50
 
 MESSAGES_AT_ONCE = 1_000
-"""Windows with more messages than this are built in a thread. Each message takes up to 5 µs."""
+"""An earlier window with more messages than this is reconstructed in a thread instead of on the
+event loop. Each message takes up to 5 µs."""
 
 
 class WindowAtMessage(NamedTuple):
     """A window reconstructed as it was at an earlier message, so that the chat can continue from
-    there on another branch or in a fork."""
+    there, for example after the user has edited a question."""
 
     base_version: int
     """The version of the stored snapshot from which this window was reconstructed; 0 if it was
@@ -90,35 +95,37 @@ class WindowAtMessage(NamedTuple):
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
     trimmed_for: Limits | None = None
-    """The budget and other limits for which messages were removed or shortened in this window; None
-    if it is complete."""
+    """The token budget and other limits that this window was compacted to fit. None if no message
+    has been removed or shortened."""
     is_refill: bool = False
-    """Whether the window was rebuilt from the history for other settings. It may then be too large,
-    and the caller must compact it."""
+    """Whether old messages were brought back into this window because the context's settings have
+    changed. If so, the window may exceed the budget, and the caller must compact it."""
     too_old: tuple[Range, ...] = ()
     hidden: tuple[Range, ...] = ()
-    """The seq ranges that were left out because they are hidden from the model."""
+    """The seq ranges of the messages that were left out of this window because a client has hidden
+    them from the model."""
 
 
 class _Changes(NamedTuple):
-    """What has happened since a past window was stored, such as newly hidden messages or new
-    summaries. These changes are applied when the chat returns to that window."""
+    """The updates that an earlier window needs before a chat can go back to it. For example, some
+    of its messages may have been hidden or summarized since."""
 
     revised: Sequence[int]
-    """The seqs of the messages that were still streaming when the past window was stored, and have
-    changed since."""
+    """The seqs of the messages that an earlier window holds in an outdated form, because they were
+    still streaming when that window was stored."""
     returning: Sequence[Range]
-    """The seq ranges of messages that return to the window, for example because their summary is
-    gone."""
+    """The seq ranges of messages to add back to an earlier window that is being reused, for example
+    because the summary that replaced them has been removed."""
     hidden: Branch
     summaries: Sequence[Summary]
     covered: Branch
-    """The messages that `summaries` replace."""
+    """The seqs of the messages to drop from an earlier window that is being reused, because newer
+    summaries replace them."""
 
 
 class PastWindows:
-    """The earlier windows of one context. Reads raise `ArchiveUnavailable`, and `ContextNotFound`
-    after a purge."""
+    """Reconstructs the earlier windows of one context. Its methods raise `ArchiveUnavailable` if
+    the archive is needed but down, and `ContextNotFound` if the context has been erased."""
 
     def __init__(self, histories: HistoryReader, replica: Replica, context: Context) -> None:
         self._replica = replica
@@ -128,10 +135,12 @@ class PastWindows:
         self._rewrites = partial(replica.store.rewrites, context.ordinal)
 
     async def at_version(self, version: int) -> PastWindow:
-        """Return the window at `version`, and the newest seq at that time.
+        """Return the window as it was at the context's `version`, along with the newest seq at that
+        time.
 
-        Raises `VersionConflict` for a future version. Raises `VersionGone` if the version predates
-        a restore, or contained a revision of a streamed message that is no longer stored.
+        Raises `VersionConflict` if that version does not exist yet. Raises `VersionGone` if it
+        cannot be reconstructed, because it predates a restore or contained a partly streamed
+        message.
         """
         meta = self._context.meta
         if version > meta.version:
@@ -194,14 +203,16 @@ class PastWindows:
         present: Sequence[Extent] = (),
         wanted: Wanted | None = None,
     ) -> WindowAtMessage:
-        """Reconstruct the window from when message `seq` was last the end of the chat, leaving out
-        the messages that `meta` hides. If no stored window can be used, as after a restore, take
-        the leading system messages and as many recent messages as fit.
+        """Reconstruct the window as it was when the chat ended at message `seq`. Messages that are
+        now hidden from the model are left out.
+
+        If that window is no longer stored, as after a restore, a new one is built from the opening
+        system messages and as many recent messages as fit.
 
         Args:
             known: Messages that are already in memory, by seq.
             present: The current window, whose summaries are reused where they apply.
-            wanted: The settings to build for. If the past window was compacted for other
+            wanted: The settings to build for. If the earlier window was compacted under other
                 settings, the messages that it lost are brought back (see `refills`).
         """
         if not seq:
@@ -300,8 +311,8 @@ class PastWindows:
         )
 
     async def version_at_message(self, seq: int) -> int:
-        """Return the last version at which the context had no message after `seq`. A later message
-        must exist."""
+        """Return the version that the context had just before message `seq + 1` was appended. That
+        message must exist."""
         if not seq:
             return 0
         await self._store_rewrites()
@@ -319,7 +330,8 @@ class PastWindows:
         return max(0 if found is None else found.version, own - is_within)
 
     async def prompt_seq(self, head: int) -> int:
-        """Return the seq of the last leading system message on the branch that ends at `head`."""
+        """Return the seq at which the opening system messages end, in the conversation that leads
+        up to message `head`. Returns 0 if there are none."""
         meta, branch = self._context.meta, self._context.meta.tree.branch(head)
         prompt_seq = branch.shared_seq(meta.branch)
         if prompt_seq > meta.history.prompt_seq:
@@ -333,8 +345,9 @@ class PastWindows:
         return prompt_seq
 
     def next_known_version(self, version: int) -> int:
-        """Return the first version, from `version` on, whose window is still stored. Forks and
-        contexts restored from the archive lack some of their past windows."""
+        """Return the first version, from `version` on, whose window can be reconstructed. A context
+        that was copied from another or restored from the archive lacks some of its earlier
+        windows."""
         store, context, found = self._replica.store, self._context, self._last_rewrite(version)
         while found is not None and read_rewrite(found.record).last_seq < 0:
             (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
@@ -346,9 +359,9 @@ class PastWindows:
         return info_decoder.decode(row.info).version
 
     def _extents(self, rewrite: RewriteRecord) -> list[Extent]:
-        """Return the contents of a stored past window, including the text of its summaries. That
-        text is stored only with the first window that had the summary, so it is fetched from
-        there."""
+        """Return the contents of the window snapshot `rewrite`, with the text of its summaries
+        filled in. To save space, each summary's text is stored only in the first snapshot that
+        contains it."""
         others = [
             read_rewrite(record)
             for at in (0, *needed_versions(rewrite))
@@ -359,22 +372,24 @@ class PastWindows:
     async def _base(
         self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
     ) -> tuple[Rewritten, list[Rewritten], list[int]]:
-        """Choose the stored snapshot of a window from which to reconstruct the window of `branch`.
+        """Choose the stored window snapshot to start from when rebuilding the window for the
+        messages in `branch`. A snapshot made under the `wanted` settings is preferred.
 
         Returns:
             - The chosen snapshot.
-            - Newer snapshots that were made for settings other than `wanted`, newest first.
-            - The seq after each snapshot that was skipped because it lacks messages that are
-              no longer hidden. A 0 here means that the oldest snapshots are lost.
+            - The newer snapshots that were made under other settings, newest first.
+            - For each snapshot that was lost or outdated, the first seq that it affects.
         """
         undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         passed, skipped = list[Rewritten](), list[int]()
         async for found in self._rewrites_on(meta, branch):
             version, record = found
+            # The older snapshots are lost, so the window may differ from its very start.
             if record.last_seq < 0:
                 skipped += [] if passed else [0]
                 passed = passed or [found]
                 break
+            # This snapshot lacks messages that were hidden then, but no longer are.
             if version in undone:
                 skipped.append(record.head_seq + 1)
                 continue
@@ -396,9 +411,9 @@ class PastWindows:
         return passed[position], passed[:position], skipped
 
     async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
-        """Yield the stored snapshots of the window on one branch, newest first, starting from when
-        that branch was last active. After a restore, the oldest may be a placeholder for the lost
-        snapshots."""
+        """Yield the stored window snapshots that belong to one branch of a chat, newest first. If
+        older snapshots were lost in a restore, the last one yielded is a placeholder with a
+        negative `last_seq`."""
         seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
         newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
@@ -423,21 +438,27 @@ class PastWindows:
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
-    """Return whether a stored window contains everything that the `wanted` settings would keep."""
+    """Return whether the window snapshot `record` can be reused under the `wanted` settings. It can
+    if it was never compacted, or was compacted under matching limits."""
     return not record.is_trimmed or wanted.limits.match(record.limits)
 
 
 def _uncut(extent: Extent) -> Extent:
-    """If an entry of a stored window is a shortened message, return an entry for the full message
-    instead. The new entry is not pinned, so the caller must restore any pin."""
+    """Undo the shortening of a message in a stored window, by returning a reference to the full
+    message. Any other kind of entry is returned unchanged. If the message was pinned, the caller
+    must pin it again."""
     return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
 async def _staying(
     meta: ContextMeta, plan: Plan, newest: NewestMessages
 ) -> Callable[[Summary], bool]:
-    """Return a predicate for the summaries to keep when a window is rebuilt for new settings: those
-    that a client wrote, and generated ones whose messages still would not fit."""
+    """Return a function that says whether to keep a summary when a window is rebuilt for new
+    settings.
+
+    A summary written by a client is always kept. An automatic one is kept only if the messages that
+    it replaces would still not fit.
+    """
     start = 0
     if plan.strategy.compactor is not None:
         start = await newest.start(share(plan.budget, plan.trigger_ratio)) + 1
@@ -447,14 +468,15 @@ async def _staying(
 def _newer_summaries(
     present: Sequence[Extent], earlier: Sequence[Extent], base_version: int, shared_seq: int
 ) -> list[Summary]:
-    """Return the summaries in the current window that can be kept when the chat goes back to an
-    `earlier` window, as after an edit.
+    """Return the summaries in the current window (`present`) that remain valid when the chat goes
+    back to an `earlier` window, as after an edit.
 
-    A summary qualifies if it was made after that window's `base_version`, covers only messages that
-    both branches share (up to `shared_seq`), and does not partly overlap one of that window's own
-    summaries.
+    `base_version` is the earlier window's version, and `shared_seq` is the last message that both
+    conversations have in common.
     """
     own = [each for each in earlier if type(each) is Summary]
+    # A summary must be newer than the earlier window, cover only shared messages, and neither
+    # repeat nor partly overlap one of that window's own summaries.
     return [
         new
         for new in present

@@ -1,9 +1,9 @@
-"""Helpers for rebuilding a window from the history after its settings change, which is called a
-refill.
+"""Helpers for rebuilding a window from the history after the context's settings have changed. This
+is called a *refill*.
 
 Suppose that a chat switches from model A to B and back. The refill starts from the last window that
-was stored for A, and appends the later messages as if A had been used throughout.
-`PastWindows.at_message` drives this. See "A window follows its settings" in docs/design/windows.md.
+was stored for A, and appends the later messages as if A had been used throughout. The main logic is
+in `PastWindows.at_message`. See "A window follows its settings" in docs/design/windows.md.
 """
 
 from bisect import bisect_right
@@ -23,9 +23,8 @@ from context_windows.window.extents import Extent, Listed, Summary, held_ranges
 from context_windows.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000
-"""When a context's settings change, the node looks for a past window that suits the new settings.
-It goes back through `REACH_BUDGETS` times the token budget of history, and at least
-`REACH_TOKENS_MIN` tokens."""
+"""These limit how far back in the history the node looks when it rebuilds a window for new
+settings. The limit in tokens is `max(REACH_BUDGETS * token budget, REACH_TOKENS_MIN)`."""
 
 MESSAGES_PER_READ = 16
 
@@ -46,24 +45,27 @@ class Wanted(NamedTuple):
 
 
 class Rewritten(NamedTuple):
-    """The stored record of a change to a window, such as a compaction, and the resulting
-    version."""
+    """A snapshot of a window that was stored after a change such as a compaction, together with the
+    context's version at that point."""
 
     version: int
     record: RewriteRecord
 
 
 class Replacement(NamedTuple):
-    """The summaries of one seq range, and the messages that they replace."""
+    """The summaries that stand for one stretch of a chat, and the seq ranges of the messages that
+    they have replaced in the window."""
 
     summaries: Sequence[Summary]
     covered: Sequence[Range]
 
 
 class NewestMessages:
-    """Reads a chat's messages backwards on demand, to find out how many of the newest fit a number
-    of tokens. Only the `visible` ones count. Reads at most about `count_max` messages or
-    `RETURNING_BYTES_MAX` bytes."""
+    """Works out how many of a chat's newest messages fit into a given number of tokens, reading the
+    history backwards only as far as needed. Hidden messages count as zero tokens.
+
+    It reads at most about `count_max` messages or `RETURNING_BYTES_MAX` bytes.
+    """
 
     def __init__(
         self,
@@ -74,19 +76,24 @@ class NewestMessages:
         count_max: int,
     ) -> None:
         self.rows: list[StoredMessage] = []
-        """The messages read so far, newest first."""
+        """The chat's messages that have been read from the history so far, newest first."""
         self._read = read
         self._messages = messages
         self._head = head
         self._visible = visible
         self._count_max = count_max
         self._sums: list[int] = []
-        """The running total of tokens for each entry of `rows`."""
+        """Cumulative token counts, going backwards through the chat: element `i` is the total for
+        the newest `i + 1` messages."""
         self._size_bytes = 0
 
     async def start(self, tokens: int, down_to: int = 0) -> int:
-        """Count tokens backwards from the newest message, and return the seq at which the total
-        exceeds `tokens`, or else the oldest seq read. Reading stops early at `down_to`."""
+        """Find how far back in the chat a budget of `tokens` reaches. Counting from the newest
+        message, return the seq of the first one that no longer fits.
+
+        Reading stops at about the seq `down_to`. If all messages read fit, the oldest one's seq is
+        returned.
+        """
         first = self.rows[-1].seq if self.rows else self._head + 1
         total = self._sums[-1] if self._sums else 0
         while (
@@ -107,8 +114,8 @@ class NewestMessages:
 
 
 def replacements_in(summaries: Iterable[Summary], window: Iterable[Extent]) -> list[Replacement]:
-    """Group a window's summaries by their seq range, and pair each group with the messages it
-    replaces."""
+    """Work out which messages each of a window's `summaries` has replaced: those in its seq range
+    that are no longer in the `window`. Summaries of the same range share one result."""
     held = held_ranges(window)
     return [
         Replacement([*group], without([covers], held) if covers[1] else [])
@@ -122,11 +129,14 @@ def replacements_since(
     stays: Callable[[Summary], bool],
     present: Iterable[Replacement],
 ) -> list[Replacement]:
-    """Collect the summaries to keep when a window is rebuilt from the older window `base`. These
-    are the summaries made since then for which `stays` returns True.
+    """When a window is rebuilt from an older snapshot (`base`), collect the summaries written since
+    that snapshot, so that they are not lost.
 
-    They are taken from the current window (`present`) and from the stored windows in between
-    (`later`, oldest first), because the current one may have lost some.
+    Args:
+        later: The snapshots after `base`, oldest first. They may have summaries that the
+            current window has dropped.
+        stays: Says whether a summary should be kept.
+        present: The current window's summaries.
     """
     own, found = [each for each in base if type(each) is Summary], list[Replacement]()
     for new, is_copy in [*_made_in(later), *[(each, True) for each in present]]:
@@ -143,9 +153,12 @@ def replacements_since(
 def without_replaced_entries(
     extents: Iterable[Extent], replacements: Iterable[Replacement], by_hand: Sequence[Range]
 ) -> list[Extent]:
-    """Remove from a rebuilt window the notes and identifiers that were extracted from messages that
-    a client has since discarded. A client discards messages by replacing the whole window with its
-    own summary; `by_hand` holds the seq ranges that clients have replaced."""
+    """Remove outdated notes from a rebuilt window (`extents`).
+
+    A policy can keep notes and identifiers from messages that have left the window. If a client has
+    since replaced the whole window with its own summary, those must not come back. `replacements`
+    holds the window's summaries, and `by_hand` the seq ranges that clients have replaced.
+    """
     ranges = [(at.first, at.last) for each in replacements for at in each.summaries]
     whole = [last for first, last in ranges if first == 1 and not without([(1, last)], by_hand)]
     gone, kept = max(whole, default=0), list[Extent]()
@@ -158,9 +171,9 @@ def without_replaced_entries(
 
 
 def _made_in(rewrites: Iterable[Rewritten]) -> Iterator[tuple[Replacement, bool]]:
-    """Yield the summaries whose text is stored with these past windows, as (summary, is_copy).
-    `is_copy` is False if a compaction created the summary there, and True if it was carried over,
-    as by a branch switch."""
+    """Yield `(summary, is_copy)` for each summary whose text is stored in one of the window
+    snapshots `rewrites`. `is_copy` is False for a newly written summary, and True for one carried
+    over from another window."""
     for version, record in rewrites:
         made = [at for at in record.extents if type(at) is Summary and at.origin[0] == version]
         for replacement in replacements_in(made, record.extents):

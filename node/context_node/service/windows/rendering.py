@@ -1,4 +1,4 @@
-"""Renders a window as JSON for one format and model: whole, or as a patch to the client's copy.
+"""Renders a window as JSON for one format and model, without repeating work from earlier reads.
 
     position = rendered.resume(epoch, metadata)
     if not await rendered.render(metadata, preamble, bodies_from(position), sealed_count):
@@ -6,13 +6,13 @@
     pieces, is_patch = rendered.document.render(base)
     # {"messages": [what follows], …, "keep": {"messages": 412, "tools": true}, "base": "…"}
 
-A `RenderedWindow` keeps the output that later messages will not change, which is called finalized.
-Each read renders only the rest. A first read renders everything, in slices.
+A `RenderedWindow` caches the JSON that later messages will not change (the *finalized* output), so
+each read converts only the newest messages.
 
-A client describes its copy with a `base`: an opaque string with the lengths and digests of a few
-prefixes of its arrays. Because a base depends only on content, any node can check it, and nodes
-keep no state about clients. A client keeps only what has a matching digest, so a patch is never
-wrong.
+The response can also be a *patch*, which leaves out what the client has from its previous read. For
+this, the client sends back a token from that read, `base`, which holds hashes of the content. Only
+content with a matching hash is left out. So a patch is never wrong, any node can produce one, and
+nodes keep no state about clients.
 """
 
 from array import array as packed_array
@@ -49,20 +49,22 @@ THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
 they do not block the event loop."""
 
 UNSENT_MAX = 1000
-"""Blank messages and unmatched tool results are never sent to the model. This is the most of them
-that a window response lists under `omitted`."""
+"""A window response lists, under `omitted`, the messages that cannot be sent to a model because
+they are blank or are tool results without a call. This is the maximum number listed."""
 
 DIGEST_BYTES = 12
 
 CHUNK_BYTES = 128 * 1024
-"""The size of the chunks in which rendered JSON is cached. Responses send them without copying."""
+"""A window's JSON is cached in chunks of about this many bytes, which responses can send without
+copying."""
 
 PACKED_BYTES_MIN = 16 * 1024
-"""The minimum size of JSON that is worth compressing."""
+"""Cached window JSON is compressed only in chunks of at least this many bytes. Smaller ones are not
+worth the effort."""
 
 Prefix = tuple[int, bytes]
-"""Identifies the first elements of a JSON array, as (count, hash). A client uses it to say which
-messages it already has."""
+"""A fingerprint of the start of a JSON array: `(n, hash of the first n elements)`. Clients send
+these to say which of a window's messages they already have."""
 
 _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
@@ -76,28 +78,31 @@ _PDF_START = PDF_START.encode()
 
 
 class Variant(NamedTuple):
-    """The options of a read that decide how its window is rendered."""
+    """The options of a window request that affect the JSON output, such as the format and the
+    model. Each combination is cached separately."""
 
     format: str
     model: str | None = None
-    """The model to render the window for; None for the context's own. If `model_family` is set,
-    that names the real model, and this is an alias such as a deployment's name."""
+    """The name of the model that the client wants the window for, or None for the context's own
+    model. It may be an alias, such as a deployment name, in which case `model_family` holds the
+    real name."""
     model_family: str | None = None
     is_fitted: bool = False
     references_to: str | None = None
-    """Set to the context's id if attached files should appear as references, which include that id.
-    None embeds the files' contents."""
+    """Controls how attached files appear in the window. If None, their contents are embedded. If
+    set to the context's id, they appear as references to that context's files."""
     has_segments: bool = True
     has_cache_marks: bool = True
 
     def other_model(self, metadata: WindowMetadata) -> str | None:
-        """Return the model that the read asks for, with any alias resolved. Returns None if the
-        read names no model, or the context's own."""
+        """Return the real name of the model that the client wants the window for, if it differs
+        from the context's own model. Otherwise return None."""
         name = self.model_family or self.model
         return name if name and name != metadata.model else None
 
     def model_names(self, metadata: WindowMetadata) -> tuple[str | None, str | None]:
-        """The real name and the alias of the model that gets the window."""
+        """Return `(real name, name used by the client)` for the model that will receive the window.
+        They differ if the client uses an alias, such as a deployment name."""
         own = metadata.model or None
         return self.other_model(metadata) or metadata.model_family or own, self.model or own
 
@@ -123,8 +128,8 @@ class Variant(NamedTuple):
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
-        """Encode the window's metadata as JSON, adding the tool calls that still await results, and
-        whose message ends the window."""
+        """Encode a window's metadata as JSON. Adds fields from the format conversion (`step`) that
+        say how the conversation ends, such as which tool calls still await results."""
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]
@@ -139,45 +144,49 @@ class JsonField(NamedTuple):
 
 
 def json_field(name: str, json: bytes) -> JsonField:
-    """Pair a top-level field's JSON value with a digest of its name and value."""
+    """Wrap the JSON of a top-level response field, such as `tools`, with a hash that is used to
+    tell whether the client already has it."""
     return JsonField(json, _chained(_empty_digest(name), json))
 
 
 class Elements:
-    """The elements of a JSON array that will no longer change, encoded and ready to send.
+    """An append-only JSON array, cached in encoded form, such as a window's `messages`.
 
         elements = Elements("messages")
         elements.extend([b'{"role":"user"}', b'{"role":"assistant"}'])
         b"".join(elements.read(1))    # b'{"role":"assistant"}'
 
-    The array only grows. Each of its prefixes has a digest, by which a client can say how much it
-    already has.
+    It also keeps a hash of the first n elements for every n, to check how much of the array a
+    client already has.
     """
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.count = 0
         self._digests = bytearray(_empty_digest(name))
-        """The hashes of the array's first 0, 1, 2, … elements, concatenated."""
+        """A hash for every prefix of the cached JSON array (the first 0, 1, 2, … elements),
+        concatenated. They are used to check how much of the array a client already has."""
         self._starts = packed_array("I")
-        """The byte offset of each element in the array's JSON."""
+        """The byte offset of each element in the cached JSON array, so that a response can start at
+        any element."""
         self._chunks: list[bytes] = []
         self._chunk_starts = [0]
         """The byte offset at which each chunk of the cached JSON begins. The last entry is for the
         chunk that is still being filled."""
         self._packed_count = 0
-        """How many chunks, counted from the first, are compressed."""
+        """The JSON array is cached as a list of chunks. This many chunks at the start of that list
+        are compressed."""
         self._chunks_bytes = 0
         self._newest = bytearray()
 
     @property
     def size_bytes(self) -> int:
-        """The memory used by the elements and their digests."""
+        """The bytes of memory used by this cached JSON array, including its hashes and offsets."""
         return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * len(self._starts)
 
     @property
     def can_pack(self) -> bool:
-        """Whether `pack` would compress anything."""
+        """Whether enough of the cached JSON is uncompressed for compressing it to be worthwhile."""
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
@@ -187,7 +196,7 @@ class Elements:
         return bytes(self._digests[start : start + DIGEST_BYTES])
 
     def extend(self, elements: Iterable[bytes]) -> None:
-        """Add elements, each as JSON."""
+        """Append elements to the array. Each must already be encoded as JSON."""
         digest = self.digest(self.count)
         for element in elements:
             if self._starts:
@@ -234,9 +243,9 @@ class Elements:
 
 
 class Array:
-    """A JSON array in a window response, such as `messages`. It joins the cached elements
-    (`finalized`) and the newest ones, which may still change (`rest`). Do not use it after more
-    elements were added to `finalized`."""
+    """A JSON array in a window response, such as `messages`. It consists of the cached elements
+    (`finalized`), followed by the newest ones, which may still change (`rest`). It becomes invalid
+    when more elements are added to the cache."""
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
         self.name = finalized.name.encode()
@@ -246,7 +255,7 @@ class Array:
         self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
 
     def digest(self, count: int) -> bytes:
-        """The digest of the first `count` elements."""
+        """Return the hash of the array's first `count` elements."""
         later = count - self._finalized.count
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
@@ -264,7 +273,8 @@ class Array:
         return max(counts, default=0)
 
     def read(self, position: int) -> list[bytes]:
-        """The elements from this position on, with commas between them."""
+        """Return the array's elements from index `position` on, as chunks of comma-separated JSON
+        without the brackets."""
         pieces = self._finalized.read(position)
         if rest := self._rest[max(0, position - self._finalized.count) :]:
             pieces.append(b",".join([b"", *rest] if pieces else rest))
@@ -288,11 +298,11 @@ class Document:
         self.etag = f'"{blake2b(b"".join([*digests, metadata]), digest_size=12).hexdigest()}"'
 
     def render(self, base: str | None) -> tuple[list[bytes], bool]:
-        """Return the response's JSON in chunks, and whether it is a patch that leaves out what the
-        client already has.
+        """Build the body of a window response, and return `(chunks of JSON, is_patch)`. A patch
+        leaves out what the client already has.
 
-        `base` is the token from the client's previous response, which describes its copy of the
-        window. None means that the client does not use patches.
+        `base` is a token from the client's previous response, which describes its copy of the
+        window. If it is None, the client gets the whole window.
         """
         prefixes = _read_base(base) if base else []
         pieces: list[bytes] = [b"{"]
@@ -313,8 +323,8 @@ class Document:
         return pieces, bool(keep)
 
     def continues(self, base: str | None) -> bool:
-        """Return whether the client's copy, which `base` describes, starts with the same
-        messages."""
+        """Return whether the client already has the first messages of this window, so that they
+        need not be sent again. `base` is the token by which the client describes its copy."""
         return bool(base and self._arrays[0].kept_count(_read_base(base)))
 
     def _base(self) -> bytes:
@@ -325,8 +335,11 @@ class Document:
 
 
 class _Encoded(NamedTuple):
-    """Some of a window's messages in a provider's format, encoded as JSON, with any top-level
-    fields and the notes on what was omitted."""
+    """A batch of a window's messages, converted to a provider's format and encoded as JSON.
+
+    `elements` holds the messages, and `fields` any top-level request fields, such as `tools`.
+    `omitted` describes the content that had to be left out.
+    """
 
     fields: dict[str, JsonField]
     elements: Sequence[bytes]
@@ -342,28 +355,31 @@ class RenderedWindow:
     def __init__(self, variant: Variant) -> None:
         self.variant = variant
         self.document: Document | None = None
-        """The whole window after a successful `render`, with placeholders instead of large
-        files."""
+        """The window's complete JSON, ready for a response, except that large files are still
+        placeholders. None until `render` has succeeded."""
         self.file_bytes = 0
         """How many bytes of base64 the window's attached files will add when the response is
         sent."""
         self._origin: object = None
         self._given_count = 0
-        """How many of the window's items have been passed to the format converter so far. If the
-        conversion starts over, its first batch includes at least this many."""
+        """How many of the window's messages have been converted to the provider's format so far. A
+        new message can force the conversion to restart, and this many are then converted in one
+        batch to avoid restarting forever."""
         self._begin_again()
 
     def _begin_again(self) -> None:
         self._writer: formats.Writer | None = None
         self._position = 0
-        """The number of leading items whose output is final, and need not be rendered again."""
+        """How many messages at the start of the window are already cached as JSON, and need not be
+        converted again."""
         self._fields: dict[str, JsonField] = {}
         self._elements = Elements("messages")
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
-        """The keys of the placeholders that stand for attached files in the rendered JSON. Only
-        placeholders with these keys are replaced by file contents when the response is sent."""
+        """Attached files appear in the cached JSON as placeholders, each marked with a secret key
+        to tell it from ordinary text. These are the valid keys, used to insert the files' contents
+        when a response is sent."""
         self._finalized_keys: frozenset[str] = frozenset()
         self._finalized_file_bytes = 0
 
@@ -377,12 +393,14 @@ class RenderedWindow:
 
     @property
     def can_pack(self) -> bool:
-        """Whether `pack` would compress anything."""
+        """Whether enough of the window's cached JSON is uncompressed for compressing it to be
+        worthwhile."""
         return self._elements.can_pack or self._omitted.can_pack
 
     @property
     def is_begun(self) -> bool:
-        """Whether the next `render` can continue from earlier output."""
+        """Whether rendering of this window has already begun, so that the next read can reuse
+        cached JSON instead of starting from scratch."""
         return self._writer is not None
 
     def pack(self) -> None:
@@ -391,11 +409,11 @@ class RenderedWindow:
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """Begin a read, and return the index of the window's first item that is not cached yet.
-        Pass the items from there on to `render`.
+        """Prepare for a call to `render`, and return the index of the first message in the window
+        whose JSON is not cached yet.
 
-        `epoch` must differ from the last call's if the window has changed other than by appends.
-        The cached JSON is then discarded.
+        `epoch` is a value that changes whenever the window is modified other than by appending. If
+        it differs from last time, the cached JSON is discarded.
         """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
@@ -414,12 +432,13 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Convert the window's uncached messages, `bodies`, to the output format, and put the
-        complete result into `document`. Call `resume` first, to learn where `bodies` must start.
+        """Convert a window's new messages (`bodies`) to the output format, and store the whole
+        window's JSON in `self.document`. Call `resume` first, to learn at which message `bodies`
+        must start.
 
-        Only the window's first `sealed_count` items are cached, because later ones may still be
-        streaming. Returns False if the new messages invalidate the cached output; the caller must
-        then start again with `resume`.
+        Only the window's first `sealed_count` messages are cached, because later ones may still be
+        streaming. Returns True on success. Returns False if the new messages invalidate the cached
+        JSON, and the caller must start again with `resume`.
         """
         self.file_keys = self._finalized_keys
         if self.variant.format == formats.PARTS:
@@ -517,8 +536,8 @@ class RenderedWindow:
 
 
 def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
-    """Return `omitted` entries for recent messages that never entered the window: blank messages,
-    and tool results without a call."""
+    """List the recent messages that never entered the window, because they are blank or are tool
+    results without a call. The result goes into the response's `omitted` field."""
     seqs: list[int] = []
     rewritten_seq = metadata.stable_through_seq if metadata.rewritten_version else 0
     for segment in reversed(metadata.segments):
@@ -536,11 +555,11 @@ def may_block(messages: bytes) -> bool:
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
-    """Return the index in `bodies` at which the next batch of messages to render ends.
-
-    The batch begins with `bodies[start:end]`, which could not be cached and must be rendered again.
-    It adds at least as many new bytes, so that this repetition keeps the total work linear.
-    """
+    """Choose the next batch of messages to convert to a provider's format, and return its end index
+    in `bodies`. The batch consists of `bodies[start:end]`, which is left over from the previous
+    batch, plus some new messages."""
+    # The leftovers could not be cached, and are rendered again. Adding at least as many new bytes
+    # keeps the total work linear.
     wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
     while wanted > 0 and end < len(bodies):
         wanted -= len(bodies[end])
@@ -561,20 +580,23 @@ def _encoded(written: formats.Written) -> _Encoded:
 
 
 def _chained(digest: bytes, element: bytes) -> bytes:
-    """Extend the running digest of an array by one element."""
+    """Given the hash of a JSON array's elements so far (`digest`), return the hash after appending
+    `element`."""
     state = blake2b(digest, digest_size=DIGEST_BYTES)
     state.update(element)
     return state.digest()
 
 
 def _empty_digest(name: str) -> bytes:
-    """Return the initial value of the running digest for the field `name`."""
+    """Return the starting value for hashing the response field `name`. It depends on the name, so
+    that equal content in different fields gets different hashes."""
     return blake2b(name.encode(), digest_size=DIGEST_BYTES).digest()
 
 
 def _read_base(base: str) -> list[Prefix]:
-    """Decode the `base` token, by which a client describes its copy of a window, into (count, hash)
-    pairs. A malformed token gives an empty list, so that client gets the whole window."""
+    """Decode the token by which a client says how much of a window it already has. Returns `(number
+    of elements, hash)` pairs. A malformed token gives an empty list, so the client gets the whole
+    window."""
     # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
     prefixes = base.partition(".")[0]
     try:

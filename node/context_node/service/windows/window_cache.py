@@ -1,6 +1,7 @@
 """Caches rendered windows and their token counts between reads.
 
-Entries contain the text of messages, so a purge or an erasure must `forget` its context (H8).
+The cache holds the text of messages. Whenever a message or a context is erased, call
+`WindowCache.forget`, so that no read shows that text again (promise H8 in docs/promises.md).
 """
 
 import asyncio
@@ -26,30 +27,32 @@ maximum size."""
 
 
 def items_bytes(window: Window) -> int:
-    """Estimate the memory used by a window's messages and other items. A cache entry that refers to
-    them is charged this much, because it keeps them alive even after their context is unloaded."""
+    """Estimate the bytes of memory used by a window's messages and summaries. They count towards
+    the size of any cache entry that refers to them, because the entry keeps them from being
+    freed."""
     return window.size_bytes + window.original_bytes + ITEM_BYTES * window.count
 
 
 class Fitted(NamedTuple):
-    """A cached copy of a window that was compacted just for reading, because the read asked for
-    another budget or the policy has changed."""
+    """A cached, further compacted copy of a context's window. Reads use such a copy when the stored
+    window may not fit, for example because the client has asked for a smaller budget."""
 
     fitting: Fitting | None = None
     size_bytes: int = 0
 
 
 class Recounted(NamedTuple):
-    """A cached window, recounted and possibly compacted for a model other than the context's
-    own."""
+    """A cached copy of a window for clients that request it for a different model than the
+    context's. It has that model's token counts, and is compacted if it would not fit that model."""
 
     model: str = ""
     digest: bytes = b""
-    """A hash of the instructions and tools, to detect when their cached token counts in `sizes` are
-    outdated."""
+    """A hash of the context's instructions and tools when their tokens were last counted. If it
+    changes, they must be counted again."""
     sizes: Sizes = Sizes()
     items: Mapping[Item, Item] = {}
-    """Maps each item of the window to a copy with this model's token counts."""
+    """Maps each message or summary in the window to a copy with its tokens counted for the model
+    that the client has requested."""
     fitting: Fitting | None = None
     size_bytes: int = 0
 
@@ -62,39 +65,42 @@ class OtherCount:
     epoch: object = None
     position: int = 0
     tokens: int = 0
-    """The total tokens of the window's items that have been counted so far: the first `position` of
-    them."""
+    """The running token total of the window's messages, as counted for the model that the client
+    has requested. Each read adds the messages finished since the last one."""
     has_exceeded: bool = False
     digest: bytes = b""
-    """A hash of the instructions and tools, to detect when their cached token counts in `sizes` are
-    outdated."""
+    """A hash of the context's instructions and tools when their tokens were last counted. If it
+    changes, they must be counted again."""
     sizes: Sizes = field(default_factory=Sizes)
 
     def exceeds(self, epoch: object) -> bool:
-        """Return whether the window is known to be too large for the other model without counting
-        again: it was too large last time, and an unchanged `epoch` shows that it has only grown."""
+        """Return True if the window was too large for the requested model at the last read, and has
+        only grown since. `epoch` is a value that changes whenever the window is modified other than
+        by appending."""
         return self.has_exceeded and epoch == self.epoch
 
 
 @dataclass(slots=True, eq=False)
 class Entry:
-    """The cached state for reads of one context in one format and for one model."""
+    """One entry of the window cache: a context's window as JSON for one format and model, with the
+    data needed to update it after new messages."""
 
     shard: int
     context_id: str
     rendered: RenderedWindow
     stamp: object = None
-    """Identifies the context's state and the budget that were last rendered. A read with an equal
-    stamp reuses the output unchanged."""
+    """Identifies the context revision, policy and budget for which the cached JSON was rendered. If
+    a read finds them all unchanged, it reuses the JSON as it is."""
     epoch: object = None
-    """The context's `epoch` at the last read: a value that changes when the window is modified
-    other than by appends. While it is the same, a read needs to render only the new messages."""
+    """Used to detect whether the window has changed since the last read other than by appends, for
+    example by compaction. If it still equals `context.epoch`, only new messages need rendering."""
     other_count: OtherCount = field(default_factory=OtherCount)
     fitted: Fitted = field(default_factory=Fitted)
     recounted: Recounted = field(default_factory=Recounted)
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     position: int | None = None
-    """The entry's index in the cache's list; None if it is not in the cache."""
+    """This entry's index in the cache's list of all entries, which allows removing it in constant
+    time. None if it is not in the cache."""
     used_at: int = 0
     size_bytes: int = 0
 
@@ -135,7 +141,8 @@ class WindowCache:
         self._random = Random(0)
 
     def entry(self, shard: int, context_id: str, variant: Variant) -> Entry:
-        """Return the entry for a read, creating it if necessary. Call `account` after the read."""
+        """Return the cache entry for a context's window with the output options `variant`, creating
+        it if necessary. After rendering into it, call `account` to update the cache's size."""
         variants = self._by_context.setdefault(context_id, {})
         entry = variants.get(variant)
         if entry is None:
@@ -168,19 +175,19 @@ class WindowCache:
                 self._evict(self._victim())
 
     def release(self, size: int) -> None:
-        """Drop entries of about `size` bytes, because the node is short of memory. A share of the
-        cache stays, or every read would render its whole window."""
+        """Evict cached windows to free about `size` bytes when the node is short of memory. The
+        cache does not shrink much below `KEPT_SHARE` of its limit, so that reads stay fast."""
         kept = max(self.size_bytes - size, int(self._bytes_max * KEPT_SHARE))
         while self.size_bytes > kept:
             self._evict(self._victim())
 
     def forget(self, context_id: str) -> None:
-        """Drop the entries of a context."""
+        """Remove all cached windows of a context."""
         for entry in list(self._by_context.get(context_id, {}).values()):
             self._drop(entry)
 
     def forget_shard(self, shard: int) -> None:
-        """Drop the entries of a shard."""
+        """Remove the cached windows of all contexts in a shard."""
         for entry in [each for each in self._entries if each.shard == shard]:
             self._drop(entry)
 

@@ -81,13 +81,13 @@ from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
-"""A read may have to compact a copy of the window, for example for a smaller budget. With more
-items than this, that runs in a thread, because it can take up to 0.3 s."""
+"""A read may have to compact a copy of the window, for example for a smaller budget. If the window
+has more messages than this, that is done in a thread, because it can take up to 0.3 s."""
 
+# Text can take up to 3 times as many tokens, and a PDF page up to 12 times.
 GROWTH_MAX = 16
-"""The most that a window's token count can multiply when another model counts it: text up to 3
-times, and a PDF page up to 12 times. A window that would fit the other model even at this factor
-need not be recounted."""
+"""An upper bound on how many times more tokens one model may count than another for the same
+window. If a window would fit a requested model even at this factor, it need not be recounted."""
 
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
@@ -95,27 +95,28 @@ WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
 normally keeps a window below this; otherwise the read is refused."""
 
 REWRITES_MAX = 20_000
-"""To explain why each message has left the window, a read goes back through at most this many
-compactions and other changes. For messages that left earlier, the cause is reported as
+"""A client can ask why each message has left the window. To answer, the node looks back through at
+most this many compactions and other changes. For messages that left earlier, it reports
 `unknown`."""
 
 
 class WindowView(msgspec.Struct):
-    """A window and everything needed to compute its metadata. It may share mutable state with the
-    live context, so take a `copy` before awaiting."""
+    """A window together with the settings and counters needed to build a response from it.
+    Concurrent writes to the context may change it, so call `copy` before any `await`."""
 
     meta: ContextMeta
     preamble: Preamble
     plan: Plan
     window: Window
     stored: Window
-    """The window as stored, before this read compacted it for another budget or model."""
+    """The context's window as it is stored. The client may get a smaller copy instead, if it has
+    asked for another budget or model."""
     version: int
     last_seq: int
     head_seq: int
     epoch: object
-    """A value that changes whenever finished messages in the window are changed or removed. Appends
-    alone leave it equal, so cached output stays valid."""
+    """A cache key for the window's existing content. It stays the same when messages are appended,
+    and changes when finished messages are modified or removed, as by compaction."""
     sealed_count: int
     format: str = "parts"
     """The requested output format, which can affect the token cost of the tools."""
@@ -159,11 +160,11 @@ class WindowReads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
-        """Return a context's window in the requested format. A client that describes its cached
-        copy gets only the changes, or no body if its ETag matches.
+        """Return a context's window in the requested format. If the request says what the client
+        already has, only the changes are returned. If its ETag matches, there is no body at all.
 
-        Raises `VersionConflict` if `if_version` does not match, and the errors of
-        `PastWindows.at_version` for a past window.
+        Raises `VersionConflict` if `if_version` does not match. A request for an earlier version
+        may also raise the errors of `PastWindows.at_version`.
         """
         replica, _ = await find_context(self.shards, context_id, request.local)
         return await self.read_on(replica, context_id, request)
@@ -193,8 +194,8 @@ class WindowReads(Operations):
             self.cache.account(entry)
 
     def _cache_entry(self, replica: Replica, context_id: str, request: ReadWindow) -> Entry:
-        """Return the cache entry for a read. A past version gets a temporary entry, so that it does
-        not displace the current window."""
+        """Return the cache entry in which to render the requested window. A request for an earlier
+        version gets a throwaway entry, so that the current window stays cached."""
         variant = Variant(
             request.format,
             request.model,
@@ -269,8 +270,9 @@ class WindowReads(Operations):
         metadata: WindowMetadata,
         items: Sequence[Item],
     ) -> bool:
-        """Add new items to a rendered window, and count the cache hit or miss. Returns False if the
-        window must be rendered again from its start."""
+        """Convert a window's new messages (`items`) to JSON, add them to the cached output
+        `rendered`, and update the cache's metrics. Returns False if they invalidate that output, so
+        that the whole window must be rendered again."""
         is_hit = rendered.is_begun
         bodies = [item.body for item in with_hints(items, view.preamble.tools)]
         if not await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
@@ -282,8 +284,9 @@ class WindowReads(Operations):
     async def _view(
         self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
     ) -> WindowView:
-        """Return the window at the requested version, compacted if the request has its own budget
-        or the policy has changed."""
+        """Return the window that `request` asks for, ready for rendering: either the current one or
+        an earlier version. If the request has its own budget, or the policy has changed, this is a
+        copy compacted to fit."""
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
         if request.at_version is not None:
@@ -317,8 +320,8 @@ class WindowReads(Operations):
         return view
 
     def window_state(self, replica: Replica, context: Context) -> bytes:
-        """Return the window's version, size and flags as JSON, without messages, for event
-        streams."""
+        """Describe a window for the subscribers of a context's event stream. Returns JSON with its
+        version, token count and similar status fields, but no messages."""
         window = context.window
         plan = replica.plan(context, self.rules)
         if replica.machine.follows_newer_policy(context):
@@ -348,7 +351,8 @@ class WindowReads(Operations):
 
 
 def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView:
-    """Return a view of the context's current window, without copying it."""
+    """Bundle a context's current window with the settings needed to render it. Nothing is copied,
+    so later writes can change the result."""
     machine, rules = replica.machine, replica.rules_in_force(rules)
     plan = machine.kept_plan(context, rules)
     meta = context.meta if plan else machine.live_meta(context)
@@ -370,8 +374,12 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
 async def _with_new_default(
     view: WindowView, replica: Replica, own: Preamble, rules: Rules
 ) -> WindowView:
-    """Make a read use the cluster's new default policy, although the context itself switches to it
-    only with its next write. This modifies `view`, so pass a copy."""
+    """Apply the cluster's new default policy to a window that is being read. This is needed because
+    a context adopts a new default only on its next write.
+
+    `own` holds the instructions and tools set on the context itself. `view` is modified, so pass a
+    copy.
+    """
     machine, meta = replica.machine, view.meta
     meta.config = config = followed_config(meta.config, machine.policies)
     policy = machine.policies.get(config.policy.ref or "")
@@ -402,9 +410,11 @@ async def _nearest_view(
 async def _past_view(
     past: PastWindows, replica: Replica, context: Context, rules: Rules, version: int
 ) -> WindowView:
-    """Return the window at an earlier version. Its budget and flags follow the current
-    configuration, because old configurations are not stored. Instructions and tools are left out if
-    they have changed since."""
+    """Return a context's window as it was at an earlier `version`.
+
+    Old settings are not stored, so the result reports the current token budget. For the same
+    reason, the instructions and tools are left out if they have changed since.
+    """
     view = present_view(replica, context, rules)
     view.meta = meta = view.meta.copy()
     view.window, view.last_seq, view.head_seq = await past.at_version(version)
@@ -419,9 +429,12 @@ async def _past_view(
 async def fitted(
     view: WindowView, budget_tokens: int | None, fitting: Fitting | None
 ) -> tuple[WindowView, Fitting]:
-    """Compact a copy of the window for one read, to fit `budget_tokens` or else the context's
-    budget. Also returns the compaction's state; pass that as `fitting` next time, so that only new
-    messages are processed."""
+    """Compact a copy of a window to fit `budget_tokens`, or the context's own budget if that is
+    None. The stored window does not change.
+
+    Returns `(compacted window, state)`. Pass the state as `fitting` on the next read, so that only
+    new messages are processed.
+    """
     plan = view.plan
     if budget_tokens is not None:
         plan = dataclasses.replace(plan, budget=budget_tokens - extra_tokens(view.meta))
@@ -437,9 +450,9 @@ async def fitted(
 
 
 def _after_adoption(meta: ContextMeta, window: Window) -> Window:
-    """If the policy's instructions or tools have changed since the context's last write, return a
-    copy of the window that is marked as changed from its very start. They precede all messages, so
-    the provider's cached prompt no longer applies. Otherwise return `window` itself."""
+    """Return the window, marked as completely changed if its policy has got new instructions or
+    tools since the context's last write. These come first in the prompt, so changing them
+    invalidates the provider's whole prompt cache. `window` itself is not modified."""
     if meta.window.preamble.version is not None:
         return window
     window = window.copy()
@@ -486,9 +499,12 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
 async def fitted_to_model(
     view: WindowView, model: str, preparer: MessagePreparer, last: Recounted
 ) -> tuple[WindowView, Recounted]:
-    """Count a window's tokens as `model` would, and compact a copy if it exceeds that model's
-    budget. Also returns the counts; pass them as `last` next time, so that only new messages are
-    processed."""
+    """Adapt a window to a `model` other than the context's own: recount its tokens, and compact a
+    copy if it exceeds that model's budget.
+
+    Returns `(window, token counts)`. Pass the counts as `last` on the next read, so that only new
+    messages are processed.
+    """
     view, wanted = view.copy(), defaults_for(model, Defaults())
     if (last.model, last.digest) != (model, view.meta.window.preamble.digest):
         sizes = await count_preamble(view.preamble, wanted.tokenizer)
@@ -549,8 +565,9 @@ def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
 
 
 def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> int:
-    """Return how much memory to reserve for a read: the window's size if it is large and will
-    probably be rendered or sent in full, and otherwise 0."""
+    """Return how many bytes of memory to reserve before reading a window. This is 0 if the window
+    is small, or if probably only its newest messages need to be rendered and sent. Otherwise it is
+    the window's size."""
     size, document = window_bytes(context), entry.rendered.document
     if size < LARGE_WORK_BYTES:
         return 0
@@ -604,8 +621,8 @@ def _stamp(replica: Replica, context: Context, budget_tokens: int | None) -> obj
 
 
 def _has_tag(if_none_match: str, tag: str) -> bool:
-    """Whether an If-None-Match header matches the tag: by weak comparison with any in its list, or
-    as `*` (RFC 9110 §13.1.2)."""
+    """Return whether an `If-None-Match` header matches the ETag `tag`. Handles lists of tags, weak
+    tags and `*` (RFC 9110 §13.1.2)."""
     if if_none_match == tag:
         return True
     given = [each.strip().removeprefix("W/") for each in if_none_match.split(",")]
@@ -677,8 +694,9 @@ class _Authorship(msgspec.Struct):
 
 
 def _stale_seqs(items: Sequence[Item], rewrites: Sequence[Rewrite]) -> list[int]:
-    """Return the seqs of the assistant messages whose preceding messages have changed since the
-    model wrote them."""
+    """Return the seqs of the assistant messages in a window whose preceding messages have changed
+    since the model wrote them. For some Anthropic models, that invalidates their thinking
+    blocks."""
     messages = (msgspec.json.decode(item.body, type=_Authorship) for item in items)
     return [
         each.seq

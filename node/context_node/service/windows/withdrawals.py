@@ -1,12 +1,13 @@
-"""When messages are deleted or hidden, removes the quotes of them from other chats' windows (H8).
-This is called a withdrawal.
+"""Removes quotes of deleted or hidden messages from other chats.
+
+A chat's window can quote messages from the same user's other chats. When such a message is deleted
+or hidden, its quotes must go too (promise H8 in docs/promises.md). This is called a *withdrawal*.
 
     async with withdrawals.awaited(replica, [context_id]):
         await replica.propose(purge)      # Records a `Withdrawal` if others may quote it.
 
-Each shard first blocks quotes from searches that are still running, and then removes the quotes
-that its windows have. It also erases messages that were made from erased ones. The leader of the
-original chat's shard retries until all shards are done.
+The leader of the original chat's shard asks every shard to remove the quotes, and retries until all
+have done so. The shards also erase any messages that name an erased message as their source.
 """
 
 import asyncio
@@ -36,13 +37,13 @@ from context_node.storage.errors import StorageError
 from context_windows.window.extents import Extent
 
 FINISH_S = 2.0
-"""How often a leader retries removing the quotes of deleted messages from other chats, for example
-after a shard was down."""
+"""When a message is deleted, quotes of it must be removed from other chats' windows. If that fails,
+for example because a shard is down, it is retried at this interval."""
 
+# These calls do not queue with clients' requests.
 SHARDS_AT_ONCE = 2
-"""How many shards are called at once by the background task that removes quotes of deleted
-messages. It is low because these calls do not queue with clients' requests, and could crowd them
-out."""
+"""How many shards a background task asks at once to remove quotes of deleted messages from their
+windows. It is low so that this work does not crowd out client requests."""
 
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
@@ -62,7 +63,8 @@ class Withdrawals(Operations):
 
     tenants: Tenants
     erase_derived: Callable[[str, Erased], Awaitable[object]]
-    """Erases a context's messages that were derived from the given erased messages."""
+    """A callback that erases the messages in a context that name an erased message as their source,
+    such as facts extracted from it. It takes the context's id and the erased messages."""
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
@@ -86,11 +88,12 @@ class Withdrawals(Operations):
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
     async def confine(self, replica: Replica, context_id: str) -> Context:
-        """Remove from a context's window any quotes from another tenant's chats, and return the
-        context (S6). Raises `ContextNotFound`.
+        """Make sure that a context's window quotes no other tenant's chats, and return the context.
+        Call this before showing a window. Raises `ContextNotFound`.
 
-        Call this before showing a window. Tenants are defined by the id prefixes of API keys, so a
-        new key can put two chats into different tenants after one has quoted the other.
+        Such quotes can exist because tenants are defined by the id prefixes of API keys. A new key
+        can put two chats into different tenants after one has quoted the other. See promise S6 in
+        docs/promises.md.
         """
         while (context := require_context(replica, context_id)).meta.sharing.received_in:
             own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
@@ -102,15 +105,16 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_context(self, context_id: str, sources: list[str]) -> None:
-        """Remove all quotes of the contexts `sources` from one context's window."""
+        """Remove from a context's window all text that it quotes from the chats whose ids are in
+        `sources`."""
         await self._withdraw(
             self.shards.replica_for(context_id), context_id, dict.fromkeys(sources, ())
         )
 
     async def keep_finishing(self) -> None:
-        """Keep retrying to remove the quotes of deleted messages from other chats, wherever an
-        earlier attempt has failed. Covers the deletions in the shards that this node leads, and
-        runs until cancelled."""
+        """Keep retrying failed attempts to remove quotes of deleted messages from other chats'
+        windows. Each node handles the deletions made in the shards that it leads. Runs until
+        cancelled."""
         while True:
             await asyncio.sleep(FINISH_S)
             for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
@@ -133,9 +137,8 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
-        """Windows may quote a user's other chats. After those chats have deleted or hidden
-        messages, as `withdrawals` lists, remove the affected quotes from all windows of one
-        shard."""
+        """Remove quotes of deleted or hidden messages from all windows in one shard. `withdrawals`
+        lists the chats in which messages were deleted or hidden."""
         replica = self.shards.replica(shard)
         sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)
         for each in withdrawals:
