@@ -38,16 +38,16 @@ STATUS_TIMEOUT_S = 2.0
 """Maximum time that a node has to report its status."""
 
 COMPARE_TIMEOUT_S = 20.0
-"""Maximum time that the replicas of a shard have to hash their state."""
+"""How long a consistency check waits for the replicas of a shard to return a hash of their data."""
 
 
 @dataclass(eq=False)
 class ClusterAdmin:
     """The cluster's admin API, as served by one node.
 
-    The methods' `epoch` arguments are fencing tokens, which lock out an operator process that has
-    been replaced. A change is refused if its epoch is below the highest one seen, and 0 skips the
-    check.
+    Methods that change the cluster take an `epoch`. This is a fencing token, which locks out a
+    Kubernetes operator process that has been replaced: a change is refused if the cluster has
+    already seen a higher epoch. Pass 0 to skip that check.
     """
 
     members: Members
@@ -61,8 +61,8 @@ class ClusterAdmin:
     """Returns this node's identity and status. It works even before the node has joined a
     cluster."""
     begin_cluster: Callable[[str], None]
-    """Tells a node that is waiting to join a cluster to found a new one with the given id instead.
-    It is idempotent, and returns before the cluster exists."""
+    """A callback that makes this node create a new cluster with the given id, instead of waiting to
+    join one. It is idempotent, and returns before the cluster exists."""
     # Returns why a node does not respond.
     absence: Absence
 
@@ -76,14 +76,16 @@ class ClusterAdmin:
         )
 
     async def changed(self, timeout_s: float) -> None:
-        """Wait until replicas or leaders may need to move, at most `timeout_s`."""
+        """Wait for a change in the cluster that may call for rebalancing, such as a new member or a
+        new leader. Returns after `timeout_s` seconds even if nothing has changed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self.reports.changed.wait()
         self.reports.changed.clear()
 
     async def get_cluster(self) -> ClusterView:
-        """Ask every member for its status. Takes `STATUS_TIMEOUT_S` if one does not respond."""
+        """Ask every node for its status, and combine the responses into an overview of the cluster.
+        A node that does not respond delays the result by `STATUS_TIMEOUT_S`."""
         members = self.members.all()
         statuses = await asyncio.gather(*(self._status(node.number) for node in members))
         alive = {status.number: status for status in statuses if status is not None}
@@ -98,10 +100,11 @@ class ClusterAdmin:
         )
 
     async def _status(self, number: int) -> NodeStatus | None:
-        """Fetch a node's status; None if it does not respond. An unreachable node is asked through
-        other nodes, so that every node gives the same view."""
+        """Fetch the status of the node with this number, or return None if it does not respond."""
         with suppress(ApiError):
             return await self.endpoint.call(number, rpc.describe, timeout_s=STATUS_TIMEOUT_S)
+        # Ask through other nodes, so that one broken link does not make nodes disagree about who is
+        # alive.
         for way in self.reports.relays_to(number):
             with suppress(ApiError):
                 return await self.endpoint.call(
@@ -112,7 +115,8 @@ class ClusterAdmin:
     # --- steps --------------------------------------------------------------------------------
 
     async def add_learner(self, shard: int, node: int, epoch: int = 0) -> None:
-        """Add a replica of a shard on a node, as a learner."""
+        """Create a replica of `shard` on `node`. It starts as a Raft learner, which copies the data
+        but does not vote."""
         self._check_node(node)
         await self._advance(epoch)
         await self.endpoint.call_leader(self._checked(shard), rpc.add_learner, shard, node)
@@ -142,8 +146,12 @@ class ClusterAdmin:
         removed: bool | None = None,
         epoch: int = 0,
     ) -> None:
-        """Mark a node as cordoned, draining or removed. A flag that is None stays as it is. Raises
-        `Unprocessable` if a node to be removed still has replicas."""
+        """Set or clear a node's administrative flags. A flag that is None stays as it is.
+
+        A `cordoned` node gets no new replicas. A `draining` node has its replicas moved away. A
+        `removed` node is no longer a member of the cluster. Removing a node that still has replicas
+        raises `Unprocessable`.
+        """
         self._check_node(number)
         if removed:
             view = await self.get_cluster()
@@ -162,12 +170,13 @@ class ClusterAdmin:
         await self._change(MarkNode(0, epoch, number, cordoned, draining, removed))
 
     async def set_replication(self, factor: int, epoch: int = 0) -> None:
-        """Set the number of voters that each shard should have."""
+        """Set the number of voting replicas that each shard should have."""
         await self._change(SetReplication(0, epoch, factor))
 
     async def raise_level(self, level: int, epoch: int = 0) -> None:
-        """Raise the cluster's feature level, which enables newer commands. It is refused while any
-        member is too old for them, and cannot be undone."""
+        """Allow the cluster to use the Raft log commands of a newer release, after an upgrade.
+        `level` is the version of the command set to enable. The change cannot be undone, and is
+        refused while any node runs a release that is too old."""
         await self._change(RaiseLevel(0, epoch, level))
 
     async def policies(self) -> list[NodePolicies]:
@@ -181,8 +190,9 @@ class ClusterAdmin:
             return NodePolicies(node.number, node.name, False, 0, {})
 
     async def compare(self, shard: int) -> ShardComparison:
-        """Make all replicas of a shard hash their state after the same log entry, and compare the
-        hashes. Raises `Unavailable` if no replica returned one."""
+        """Check whether all replicas of a shard hold the same data. Each replica hashes its data at
+        the same point in the Raft log, and the hashes are compared. Raises `Unavailable` if no
+        replica returns a hash."""
         self._checked(shard)
         view = await self.get_cluster()
         members = next(each for each in view.shards if each.shard == shard).replicas
@@ -221,9 +231,9 @@ class ClusterAdmin:
         )
 
     async def _digest(self, node: int, shard: int, mark: str, until: float) -> StateDigest | None:
-        """Poll a node for the hash of its replica of a shard, which it computes when replicas are
-        compared. `mark` is the id of the comparison. Returns None if there is no hash by the time
-        `until`."""
+        """Poll a node until it has hashed its replica of `shard` for a consistency check, and
+        return the hash. `mark` is the id of that check. Returns None if the deadline `until` (in
+        event loop time) passes first."""
         loop = asyncio.get_running_loop()
         while loop.time() < until:
             try:
@@ -238,8 +248,8 @@ class ClusterAdmin:
         return None
 
     def find_node(self, name: str) -> int:
-        """The number of the node with this name or number. Raises `Unprocessable` unless exactly
-        one matches."""
+        """Look up a node by its name, or by its number given as text, and return its number. Raises
+        `Unprocessable` unless exactly one node matches."""
         members = self.members.all()
         found = [node.number for node in members if node.name == name or str(node.number) == name]
         if len(found) != 1:

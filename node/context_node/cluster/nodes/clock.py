@@ -1,11 +1,10 @@
-"""The cluster's time, which nodes use to timestamp commands and to expire data.
+"""The cluster's time, which nodes use to timestamp writes and to expire data.
 
-One machine with a clock far in the future could do lasting harm: data would expire early, and a
-shard's timestamps never go back by themselves. So nodes report their clocks to each other, and a
-node that is far from the median uses the median.
+A machine whose clock is far in the future could do lasting harm. Data would expire early, and later
+timestamps would be wrong too, because a shard never lets them decrease. So nodes report their
+clocks to each other, and a node that is far from the median uses the median instead.
 
-Invariant: while a majority of the clocks is right, no node uses a time that is more than `SKEW_MS`
-ahead.
+As long as most clocks are right, no node uses a time that is more than `SKEW_MS` ahead.
 """
 
 from collections.abc import Callable
@@ -14,7 +13,8 @@ from dataclasses import dataclass
 from context_node.state.shard.clock_resets import SKEW_MS
 
 HEARD_S = 60.0
-"""How long another node's reported clock stays valid."""
+"""Nodes report their current time to each other in order to detect a wrong clock. A report is
+ignored once it is this many seconds old."""
 
 
 @dataclass(eq=False)
@@ -26,24 +26,28 @@ class ClusterClock:
     """Returns the time of this machine."""
     monotonic_s: Callable[[], float]
     logged_ms: Callable[[], int]
-    """Returns the newest timestamp in the commands that this node has applied."""
+    """Returns the newest timestamp in the Raft log entries that this node has applied, in Unix
+    milliseconds."""
     count_members: Callable[[], int]
 
     def __post_init__(self) -> None:
         self._heard: dict[int, tuple[int, float]] = {}
-        """Each node's last reported clock, and the monotonic time at which the report arrived."""
+        """The time that each other node last reported, by node number. A value is (that node's Unix
+        milliseconds, this node's monotonic seconds when the report arrived)."""
         self._alone: tuple[int, float] | None = None
-        """The reference against which this machine's clock is checked while no other node reports
-        its time: (last trusted Unix milliseconds, monotonic seconds at that moment)."""
+        """Lets this node notice a jump of its own clock while it is cut off from all other nodes.
+        It holds the last trusted time, as (Unix milliseconds, monotonic seconds at that moment).
+        None while other nodes' clocks are available for comparison."""
 
     def hear(self, node: int, clock_ms: int) -> None:
-        """Record the clock that another node has reported."""
+        """Record the current time that another node has reported, in Unix milliseconds."""
         self._heard[node] = clock_ms, self.monotonic_s()
         self._alone = None
 
     def now_ms(self) -> int:
-        """Return the timestamp for a new command: this machine's time, unless most clocks
-        disagree."""
+        """Return the current time in Unix milliseconds, for timestamping a write. This is normally
+        the machine's own time. If that is far from the median of all nodes' clocks, the median is
+        returned instead."""
         own_ms = self.own_ms()
         if others := self._others():
             return own_ms - _skew_ms(own_ms, others, self.logged_ms)
@@ -69,8 +73,9 @@ class ClusterClock:
         return clocks[majority - 1] if len(clocks) >= majority else 0
 
     def skew_ms(self) -> int:
-        """Return how far this machine's clock is ahead of the others, or negative if behind. It is
-        0 within the tolerance `SKEW_MS`, and while no other clock is known."""
+        """Return how many milliseconds this machine's clock is ahead of the cluster's median clock
+        (negative if it is behind). Returns 0 if the difference is at most `SKEW_MS`, or if no other
+        node has reported its time."""
         others = self._others()
         return _skew_ms(self.own_ms(), others, self.logged_ms) if others else 0
 

@@ -1,7 +1,8 @@
 """This node's connections to the other members of its cluster.
 
-One-way messages are delivered only if their sender is a member (P11). The handlers of messages and
-requests are in `heartbeat`, `reports` and `endpoint`.
+They carry requests, which get a response, and one-way messages, which do not. One-way messages from
+nodes outside the cluster are dropped (rule P11 in `docs/internals/rules.md`). The handlers are in
+`heartbeat`, `reports` and `endpoint`.
 """
 
 import asyncio
@@ -41,7 +42,8 @@ class MemberConnections:
         self.options = options
         self.secrets = ClusterSecrets(options.cluster_secret_file, options.cluster_secret or "")
         self.advertised = ""
-        """The address that other nodes dial, once this node listens."""
+        """The `host:port` at which other nodes can reach this one. Empty until `start` has been
+        called."""
         self._members = members
         self._tls = tls
         self._random_bytes = random_bytes
@@ -53,7 +55,9 @@ class MemberConnections:
         self.secrets.on_change(self._take_secrets)
 
     def on_message(self, kind: bytes, handler: MessageHandler) -> None:
-        """Call `handler` with the sender and the body of each message that begins with `kind`."""
+        """Register the handler for one type of message from other nodes. `kind` is the message's
+        first byte, which identifies its type. The handler receives the sender and the remaining
+        bytes."""
         self._message_handlers[kind] = handler
 
     def on_request(self, handler: RequestHandler) -> None:
@@ -61,7 +65,8 @@ class MemberConnections:
         self._handle_request = handler
 
     def on_change(self, listener: Callable[[int, bool], None]) -> None:
-        """Call `listener` with a node and whether it is connected, each time that changes."""
+        """Call `listener(node_number, is_connected)` whenever a connection to another node opens or
+        closes."""
         self._listeners.append(listener)
 
     async def start(self, store: str) -> None:
@@ -95,9 +100,12 @@ class MemberConnections:
         )
 
     async def ask_once(self, store: str, peers: Iterable[str], request: bytes) -> list[bytes]:
-        """Send a request to each address on a temporary connection, and return the responses that
-        come within `ASK_ONCE_S`. `store` is the UUID of this node's data directory. Works before
-        `start` and after `stop`."""
+        """Send one request to each `host:port` in `peers`, and return the responses that arrive
+        within `ASK_ONCE_S` seconds.
+
+        It uses temporary connections, so it also works before `start` and after `stop`. `store` is
+        the UUID of this node's data directory, with which the node identifies itself.
+        """
         transport = self._new_transport(store)
 
         async def ask(peer: str) -> bytes | None:
@@ -120,8 +128,9 @@ class MemberConnections:
 
     @property
     def transport(self) -> Transport:
-        """The transport for sending to other nodes. Before `start` and after `stop` this raises
-        `NotShardLeader`, the error that tells callers that nothing was sent and a retry is safe."""
+        """The object that sends messages and requests to other nodes. Accessing it before `start`
+        or after `stop` raises `NotShardLeader`, because callers treat that error as safe to
+        retry."""
         if self._transport is None:
             raise NotShardLeader("The node is not connected to the others now; try again shortly.")
         return self._transport
@@ -131,14 +140,16 @@ class MemberConnections:
             self._transport.take_secrets()
 
     def become(self, number: int, cluster_id: str) -> None:
-        """Set this node's number and cluster, and connect to the members."""
+        """Take on the node number and cluster id that this node got by joining or founding a
+        cluster, and connect to the other members."""
         self._members.become(number, cluster_id)
         old = self.transport.identity
         self.transport.identity = PeerIdentity(cluster_id, number, old.store, old.name)
         self.connect_all()
 
     def connect_all(self) -> None:
-        """Keep one connection to every other member, and no connection to other nodes."""
+        """Connect to every member of the cluster that is not connected yet, and disconnect from
+        members that have been removed."""
         for node in self._members.others():
             try:
                 host, port = address(self._members.peer_address(node))
@@ -152,17 +163,20 @@ class MemberConnections:
                     self.transport.forget(number)
 
     def hear_address(self, store: str, peer: str) -> None:
-        """Record the address that a member has announced, and reconnect if it has changed."""
+        """Record that another node now listens at the address `peer`, and reconnect to it if the
+        address is new. `store` identifies that node by the UUID of its data directory."""
         # The members ignore this node until it belongs to the cluster.
         if self._members.hear_address(store, peer) and self._members.number:
             self.connect_all()
 
     def send(self, node: int, kind: bytes, body: bytes = b"", *, bulk: bool = False) -> bool:
-        """Send a one-way message, with low priority if `bulk`. Returns False if it is dropped."""
+        """Send a message to another node without expecting a response. `kind` is the byte that
+        identifies the message's type, and `bulk` lowers its priority. Returns False if the message
+        was dropped instead of sent."""
         return self._transport is not None and self._transport.send(node, kind + body, bulk=bulk)
 
     def is_connected(self, node: int) -> bool:
-        """Whether this node has a connection to another one."""
+        """Return whether this node currently has a connection to `node`."""
         return self._transport is not None and self._transport.is_connected(node)
 
     def absence(self, node: int) -> Absence:

@@ -1,7 +1,8 @@
-"""Compares the replicas of a shard: each hashes its whole state after the same log entry.
+"""Checks that the replicas of a shard hold the same data.
 
-A digest is valid only for the state at exactly its index. If the state changes before it is hashed,
-the digest is empty and the caller starts another comparison.
+Each replica hashes its whole state right after it has applied the same Raft log entry. A replica
+that cannot hash its state at exactly that entry returns an empty hash, and the caller repeats the
+check.
 """
 
 import logging
@@ -25,13 +26,17 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.cluster")
 
 KEPT = 4
-"""Number of recent replica comparisons, for each shard, whose state hashes a node remembers."""
+"""In a consistency check, a node hashes its replica of a shard and keeps the hash for another node
+to fetch. This is how many of those hashes it keeps per shard."""
 
 
 def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
-    """Act on a comparison of the state hashes of a shard's replicas: stop the local `replica` if it
-    differs from the majority. If no hash has a majority, any difference is only reported, and this
-    returns False. It also returns False if this replica's hash is missing."""
+    """Act on the result of a consistency check, in which each replica of a shard hashed its data.
+    If this node's `replica` disagrees with the majority, take it out of service.
+
+    Returns whether the check was conclusive, meaning that this replica supplied a hash and a
+    majority of the replicas agreed with each other.
+    """
     node = host_node(replica.group.replica_id)
     digests = {one.node: one.digest for one in comparison.replicas if one.digest}
     if node not in digests:
@@ -49,6 +54,8 @@ def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
             comparison.index,
             extra={"event": "replica_diverged"},
         )
+        # Without a majority, nobody knows which replica is wrong, so the difference is only
+        # reported.
         if is_majority:
             replica.fail(f"Shard {replica.shard} has diverged on this node; try another node.")
     return is_majority
@@ -67,14 +74,18 @@ class ConsistencyChecks:
 
     def __post_init__(self) -> None:
         self._taken: dict[int, dict[str, StateDigest | None]] = {}
-        """State hashes by shard and comparison id; None while a hash is being computed."""
+        """The hashes of this node's replicas from recent consistency checks, as `{shard: {check id:
+        hash}}`. A hash is None while it is being computed."""
         self.endpoint.serve(rpc.compare, self._compare)
         self.endpoint.serve(rpc.digest, self._digest)
 
     def note(self, replica: Replica, mark: str) -> None:
-        """Start to hash a replica's state for the comparison with the id `mark`. Call this right
-        after the replica has applied the `Compare` log entry, so that all replicas hash the same
-        point of the log."""
+        """Start hashing a replica's data in the background, so that it can be compared with the
+        shard's other replicas. `mark` is the id under which the hash can be fetched later.
+
+        Call this right after the replica has applied a `Compare` log entry, so that all replicas
+        hash their data at the same point in the log.
+        """
         if self.store.shards.held(replica.shard) is not replica:
             return  # replayed during a start, so no caller waits for it
         taken = self._taken.setdefault(replica.shard, {})

@@ -1,6 +1,9 @@
-"""Makes remote procedure calls to other nodes, and handles their calls. `rpc` declares them.
+"""Sends remote procedure calls to other nodes, and serves the calls that they send. The calls are
+declared in `rpc`.
 
-A call is forwarded at most once, and a write whose response was lost is never sent again (P13).
+A request is forwarded at most once: a node that turns out not to be the leader returns an error,
+and the caller tries another node. If the response to a write is lost, the write is not sent again,
+because it may already have taken effect (rule P13 in `docs/internals/rules.md`).
 """
 
 import asyncio
@@ -33,7 +36,8 @@ Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
 LEADER_WAIT_S_MIN = 3.0
-"""Minimum time that a request waits for a leader, unless its timeout is too short for that."""
+"""The minimum number of seconds that a request waits for its shard to elect a leader. A request
+with a short timeout gives up sooner, after half of that timeout."""
 
 
 def leader_wait_s(options: ClusterOptions, timeout_s: float) -> float:
@@ -62,12 +66,12 @@ class Endpoint:
         self._connections = connections
         self._reports = reports
         self._calls: dict[str, RemoteCall[*tuple[Any, ...], Any]] = {}
-        """The calls that this node serves, by their names on the wire."""
+        """The remote procedure calls that this node serves, keyed by the name that callers send."""
         self._handlers: dict[object, Callable[..., Awaitable[Any]]] = {}
-        """The handler of each call that this node serves."""
+        """The function that handles each remote procedure call on this node."""
         self._asked = 0
         self.timeout_s = timeout_s
-        """Default maximum time for a call."""
+        """The default timeout of a call to another node, in seconds."""
         self.leader_wait_s = leader_wait_s(connections.options, timeout_s)
         connections.on_request(self._handle)
         self.serve(rpc.leader, self._leader)
@@ -81,11 +85,14 @@ class Endpoint:
         *arguments: *Arguments,
         timeout_s: float | None = None,
     ) -> Result:
-        """Call a node, which may be this one, and return its result.
+        """Run a remote procedure call on `node`, which may be this node, and return the result.
 
-        Raises the `ApiError` that the node returns, `NotShardLeader` if it cannot be reached,
-        `Overloaded` if it has too many requests, and without a response `OutcomeUnknown` for a
-        write and `Unavailable` for a read.
+        Raises:
+            NotShardLeader: The node cannot be reached, so nothing was sent.
+            Overloaded: The node has too many requests.
+            OutcomeUnknown: A write got no response.
+            Unavailable: A read got no response.
+            ApiError: The node's handler raised this error.
         """
         if node == self._members.number:
             result: Result = await self._handlers[call](*arguments)
@@ -96,7 +103,7 @@ class Endpoint:
                 node,
                 request,
                 self.timeout_s if timeout_s is None else timeout_s,
-                # Raft's messages overtake the bulk lane.
+                # Large requests get low priority, so that they do not delay Raft's messages.
                 bulk=len(request) >= WRITE_LOW_BYTES or call.name == rpc.snapshot_chunk.name,
             )
         except PeerUnavailable as error:
@@ -122,8 +129,9 @@ class Endpoint:
     async def call_leader(
         self, shard: int, call: RemoteCall[*Arguments, Result], *arguments: *Arguments
     ) -> Result:
-        """Call the node that leads a shard, which may be this one. Raises the errors of `call`, and
-        `Unavailable` if there is no leader within `leader_wait_s`."""
+        """Run a remote procedure call on the leader of `shard`, which may be this node, and return
+        the result. Raises `Unavailable` if no leader is found within `leader_wait_s` seconds. Other
+        errors are the same as for `Endpoint.call`."""
         held = self._shards.held(shard)
         if (
             held is not None
@@ -156,6 +164,7 @@ class Endpoint:
         """Ask another node which node leads a shard; 0 if unknown. A node that has just joined
         needs this, because the leaders have not announced themselves to it yet."""
         others = self._members.others()
+        # Start with a different node each time, in case one of them does not know.
         self._asked += 1
         for index in range(len(others)):
             node = others[(self._asked + index) % len(others)].number

@@ -1,9 +1,9 @@
 """Keeps a node's Raft groups running: advances their timers, carries their messages between nodes,
 and sends the node's periodic status reports.
 
-An idle group stops its own Raft heartbeats (it is *quiesced*), so nodes send each other one
-liveness message for all such groups. When a node becomes silent, the groups that it led are woken
-to elect another leader.
+To save traffic, an idle Raft group stops sending heartbeats (it is *quiesced*). Instead, each node
+sends a single "I am alive" message that covers all of its idle groups. If those messages stop, the
+followers resume their election timers and elect a new leader.
 """
 
 import asyncio
@@ -30,10 +30,12 @@ from context_node.raft import MessageKind, peek_message
 logger = logging.getLogger("contextstore.cluster")
 
 REPEAT_ROUNDS = 4
-"""An unchanged status report is sent again after this many reporting intervals."""
+"""A node sends its status to the other nodes whenever that status changes. Even without a change,
+it resends the status once in this many reporting intervals."""
 
 BULK_BYTES = 16 * 1024
-"""Size from which a Raft append message is sent with low priority."""
+"""A Raft append message of at least this many bytes is sent with low priority, so that it does not
+delay heartbeats."""
 
 _raft_messages = msgspec.msgpack.Decoder(list[ShardMessage])
 _quiesced = msgspec.msgpack.Decoder(tuple[QuiesceNotice, ...])
@@ -70,8 +72,9 @@ class RaftMessages:
             self._lost(node)
 
     def tick(self) -> None:
-        """Check, once per Raft tick, which nodes have gone silent. The idle Raft groups that those
-        nodes led are woken, so that they elect new leaders."""
+        """Detect nodes that have stopped sending messages, so that the shards they led can elect
+        new leaders. Idle shards depend on this, because their own election timers are paused. Call
+        it once per Raft tick."""
         for node in self._watch.tick():
             self._wake_led_by(node)
 
@@ -104,8 +107,9 @@ class RaftMessages:
 
 @dataclass(eq=False)
 class Heartbeat:
-    """The node's two periodic tasks: Raft ticks, and status reports to other nodes. `conditions`
-    returns this node's current problems."""
+    """Runs two background loops: one advances Raft's timers, and the other sends this node's status
+    to the other nodes. The `conditions` callback returns the health problems to include in that
+    status."""
 
     store: ReplicaStore
     members: Members
@@ -149,8 +153,8 @@ class Heartbeat:
             self.raft_messages.tick()
 
     async def run_reports(self) -> None:
-        """Report the shards that this node leads, and keep its connections and member list up to
-        date."""
+        """Periodically tell the other nodes which shards this node leads, and refresh this node's
+        connections and member list. Runs until it is cancelled."""
         rounds = 0
         while True:
             with suppress(TimeoutError):
@@ -188,9 +192,12 @@ class Heartbeat:
 
 
 class Pauses:
-    """Counts stalls of this process: Raft ticks that were late by more than half of `election_s`,
-    the election timeout in seconds. Causes are too little CPU, swapping, or a stopped process.
-    After a stall of a whole election timeout, the node loses its leaderships."""
+    """Counts how often this process has stalled, for example from lack of CPU or from swapping.
+
+    A stall is counted when Raft's timer fires late by more than half the election timeout. Stalls
+    matter because, after a whole election timeout, other nodes take over the shards that this node
+    leads.
+    """
 
     def __init__(self, election_s: float) -> None:
         self._election_s = election_s

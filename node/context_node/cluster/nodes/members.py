@@ -1,12 +1,12 @@
-"""This node's view of the cluster's members and of its feature level, the newest version of log
-commands that may be used.
+"""What this node knows about the members of its cluster.
 
-Both are stored in a special Raft group, the system group. A node without a replica of that group
-uses what other nodes last reported, which may be out of date. Each member also announces its own
-address directly, so an address can be newer than the stored one.
+The member list is stored in a dedicated Raft group, the *system group*. That group also stores the
+*feature level*: the newest version of Raft log commands that nodes may use. A node without a
+replica of the system group relies on what other nodes last told it, which may be out of date. Nodes
+also announce address changes directly, so a known address can be newer than the stored one.
 
-Clients get the members as the shard map, and send each request straight to the leader of its shard.
-The map is a hint: any node handles any request. Docs: `docs/api/node.md`.
+This module also builds the *shard map*, which lets clients send a request straight to the leader of
+its shard. The map is only a hint, because any node can handle any request. See `docs/api/node.md`.
 """
 
 import logging
@@ -26,7 +26,8 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def address(text: str) -> tuple[str, int]:
-    """Split `host:port` into host and port. An IPv6 host is in brackets. Raises ValueError."""
+    """Split `host:port` or `[IPv6 address]:port` into host and port. Raises ValueError if the text
+    has neither form."""
     host, colon, port = text.rpartition(":")
     if not colon or not host or not port.isdigit():
         raise ValueError(f"{text!r} is not HOST:PORT")
@@ -53,17 +54,17 @@ class Members:
         self.cluster_id = ""
         """The id of this node's cluster; empty while it belongs to none."""
         self.unknown = 0
-        """The number of the last peer that was missing from this node's member list, or 0. It makes
-        this node fetch a newer list."""
+        """The number of a node that contacted this one but is not in its member list, or 0 if there
+        is none. The list may then be outdated, so a background task fetches a newer one."""
         self._store = store
         self._reported: tuple[NodeRecord, ...] = ()
-        """The members as another node reported them."""
+        """The cluster's member list as last received from another node."""
         self._reported_level = 1
-        """The highest feature level (the version of log commands that the cluster may use) that
-        another node has reported."""
+        """The newest version of Raft log commands that the cluster has enabled, according to the
+        other nodes."""
         self._moved: dict[int, tuple[str, str]] = {}
-        """The members that have announced a new address, as node number to (new address, address in
-        the member list at that time)."""
+        """Address changes that other nodes have announced but that the replicated member list does
+        not show yet. Maps a node's number to (new address, old address in the member list)."""
 
     def begin(self, number: int, cluster_id: str, nodes: bytes) -> None:
         """Initialize this node's number, cluster id and encoded member list (`nodes`) from what it
@@ -72,7 +73,8 @@ class Members:
         self._reported = recorded_nodes(nodes)
 
     def become(self, number: int, cluster_id: str) -> None:
-        """Record this node's number and cluster."""
+        """Set this node's number and the id of the cluster that it belongs to. The number 0 means
+        that it belongs to no cluster."""
         self.number = number
         self.cluster_id = cluster_id if number else ""
 
@@ -83,20 +85,20 @@ class Members:
         self._reported = nodes
 
     def hear_level(self, level: int) -> None:
-        """Record another node's report of the cluster's feature level, the version of log commands
-        that may be used. The highest reported level is kept."""
+        """Record which version of Raft log commands (`level`) the cluster has enabled, according to
+        another node. The version never goes down, so a lower one is ignored."""
         self._reported_level = max(self._reported_level, level)
 
     def hear_address(self, store: str, peer: str) -> bool:
-        """Record that the member whose data directory has the UUID `store` now listens at the
-        address `peer`. Returns whether the address to connect to has changed. An older release
-        announces an empty address, and is reached at its registered one."""
+        """Record that another node now listens at the address `peer`, and return whether that is a
+        change. `store` identifies the node by the UUID of its data directory."""
         known = next((node for node in self.all() if node.store == store), None)
         if known is None or (before := self.peer_address(known)) == peer:
             return False
         # Use the new address before the log has it. If a majority of the nodes restarted at other
         # addresses, the log cannot change until they reach each other there.
         self._moved[known.number] = (peer, known.peer)
+        # An older release announces an empty address, and is still reached at its registered one.
         if (now := self.peer_address(known)) == before:
             return False
         logger.info(
@@ -109,9 +111,8 @@ class Members:
         return True
 
     def may_be_new(self, peer: PeerIdentity) -> bool:
-        """Whether a peer says that it belongs to this cluster, but is missing from this node's
-        member list. It may just have joined, so this also asks for a refresh of the list, by
-        setting `unknown`."""
+        """Return whether `peer` may have just joined: it claims to belong to this cluster, but is
+        not in this node's member list. If so, also schedule a refresh of the list."""
         if not self._is_from_here(peer) or self._record(peer.node) is not None:
             return False
         self.unknown = peer.node
@@ -120,8 +121,8 @@ class Members:
     # --- the members --------------------------------------------------------------------------
 
     def system_state(self) -> ClusterState | None:
-        """Return the cluster-wide state, such as the member list, from this node's replica of the
-        Raft group that stores it; None without such a replica."""
+        """Return this node's copy of the cluster-wide state, such as the member list. Returns None
+        if the node has no replica of that state, for example because it has only just joined."""
         system = self._store.shards.held(SYSTEM_SHARD)
         return None if system is None else system.machine.cluster
 
@@ -132,7 +133,8 @@ class Members:
         return system is not None and bool(system.members)
 
     def all(self) -> list[NodeRecord]:
-        """The members that this node knows, by number."""
+        """Return the current members of the cluster, as far as this node knows, in order of node
+        number."""
         system = self.system_state()
         if system is None or not system.members:
             return [node for node in self._reported if not node.removed]
@@ -141,7 +143,7 @@ class Members:
         return [*system.members, *(node for node in newer if not node.removed)]
 
     def others(self) -> list[NodeRecord]:
-        """The members without this node."""
+        """Return all members of the cluster except this node."""
         return [node for node in self.all() if node.number != self.number]
 
     def peer_address(self, node: NodeRecord) -> str:
@@ -154,7 +156,8 @@ class Members:
         return said or node.peer
 
     def public_id(self) -> str:
-        """This node's id for clients; empty while it belongs to no cluster."""
+        """Return the id by which clients know this node, or an empty string if it has not joined a
+        cluster."""
         own = self._record(self.number)
         return "" if own is None else public_id(own.store)
 
@@ -166,9 +169,10 @@ class Members:
         return known.name if known is not None else f"node {number}"
 
     def has(self, peer: PeerIdentity) -> bool:
-        """Whether a peer is a current member. Its data directory's UUID must match too, because a
-        removed node may still have the secret and could claim another node's number."""
+        """Return whether `peer` is a current member of this cluster."""
         known = self._record(peer.node)
+        # Check the UUID of the data directory too. A removed node may still have the cluster's
+        # secret, and could claim another node's number.
         return (
             known is not None
             and self._is_from_here(peer)
@@ -193,8 +197,9 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """Return the cluster's feature level: the newest version of log commands that may be used.
-        This node may learn of a raise late, which only delays its use of new commands."""
+        """Return the newest version of Raft log commands that the cluster has enabled (its *feature
+        level*). The value may lag behind after an upgrade, which only delays this node's use of new
+        commands."""
         system = self.system_state()
         return max(self._reported_level, system.level if system is not None else 1)
 
@@ -208,9 +213,9 @@ class Members:
             )
 
     def keep(self) -> bool:
-        """Save the member list and the cluster's feature level on this node's disk, so that the
-        node knows them right after a restart. Returns whether the members have changed since the
-        last save."""
+        """Save the cluster's member list and its enabled version of log commands to this node's
+        disk, so that both are known right after a restart. Returns whether the member list has
+        changed since the last save."""
         if (system := self.system_state()) is not None and system.members:
             newer = (node for node in self._reported if node.number not in system.nodes)
             self._reported = (*system.nodes.values(), *newer)
@@ -228,12 +233,13 @@ class Members:
 
 
 class MappedNode(msgspec.Struct, frozen=True):
-    """A node that clients may call."""
+    """One node in the routing table that clients use to send each request straight to the right
+    node."""
 
     name: str
     id: str
-    """The value of the node's `X-Context-Node-Id` response header, which is unique across
-    clusters."""
+    """A globally unique id of the node. The node also sends it in its `X-Context-Node-Id` response
+    header."""
     url: str
     """The URL of the node's HTTP API, from its setting `client_url`."""
     shards: tuple[int, ...]
@@ -241,12 +247,14 @@ class MappedNode(msgspec.Struct, frozen=True):
 
 
 class ShardMap(msgspec.Struct, frozen=True):
-    """The leaders of all shards, as far as one node knows."""
+    """Tells clients which node leads each shard, so that they can send requests straight to that
+    node. It reflects what one node knows, and may be out of date."""
 
     shards: int
     """Number of shards."""
     nodes: tuple[MappedNode, ...]
-    """This node and those to which it is connected. Empty on a node without a cluster."""
+    """The node that produced this map, and every node that it is connected to. Empty if it does not
+    run in a cluster."""
 
 
 @lru_cache(maxsize=1024)

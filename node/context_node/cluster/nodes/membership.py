@@ -1,8 +1,11 @@
-"""Joins this node to a cluster and registers it there, and handles the calls that change members.
+"""Joins this node to a cluster, or founds a new cluster, and serves requests to change the member
+list.
 
-A node starts a new cluster instead when an administrator asks for it. A data directory (a *store*)
-keeps its cluster and its node number for life. A node exits if it is too old for the cluster's
-feature level, if its data belongs to another cluster, or if the cluster has removed it.
+A node is identified by its data directory, called a *store* in this module. Once a directory has
+joined, its cluster and its node number never change.
+
+A node exits instead of joining if its release is too old for the cluster, if its data belongs to
+another cluster, or if the cluster has removed it.
 """
 
 import asyncio
@@ -44,7 +47,8 @@ class StoreRemoved(RuntimeError):
 
 
 class StoreCopied(StorageFailed):
-    """Another process runs with a copy of the same data directory."""
+    """Raised at startup if this node's data directory is a copy of one that a running node already
+    uses."""
 
 
 @dataclass(eq=False)
@@ -126,15 +130,17 @@ class Membership:
         )
 
     async def check_membership(self) -> None:
-        """Ask other nodes whether this node is still a member, and raise `StoreRemoved` if not. It
-        would not find out otherwise, because members ignore a removed node's messages."""
+        """Ask the other nodes whether this node is still a member of the cluster, and raise
+        `StoreRemoved` if it is not. A removed node has to ask, because the others silently ignore
+        its messages."""
         for peer in self._peers_to_ask():
             if await self._ask_through(peer) is not None:
                 return
 
     async def _ask_through(self, peer: str) -> Welcome | None:
-        """Ask the node at the address `peer` to register this node as a member. Returns None after
-        a temporary error, and raises an error that a retry cannot fix."""
+        """Make one attempt to register this node as a cluster member, through the node at the
+        address `peer`. Returns the cluster's response, or None if the attempt is worth retrying.
+        Permanent failures raise RuntimeError."""
         try:
             return await self._ask_to_join(peer)
         except (PeerUnavailable, PeerLost, PeerRefused, ApiError, OSError) as error:
@@ -175,8 +181,9 @@ class Membership:
             return
 
     def _me(self) -> tuple[RegisterNode, str]:
-        """Build this node's request to join a cluster: its name, addresses and version, and the id
-        of the cluster that its data already belongs to (empty if none)."""
+        """Build the two arguments of this node's request to join a cluster. The first describes the
+        node: its name, addresses and version. The second is the id of the cluster that its data
+        already belongs to, or an empty string."""
         log, options = self.store.log, self.connections.options
         belongs_to = (
             log.notes.identity.cluster_id
@@ -196,12 +203,8 @@ class Membership:
         return me, belongs_to
 
     async def ask_nodes(self) -> None:
-        """Fetch a newer member list from other nodes.
-
-        If a node that is not on the list has contacted this one, keep asking members until one
-        knows it. As a last resort ask a `--join` address, because all known members may have been
-        replaced while this node was down.
-        """
+        """Refresh this node's copy of the cluster's member list by asking other nodes for
+        theirs."""
         unknown, self.members.unknown = self.members.unknown, 0
         for member in self.members.others():
             if self.connections.transport.is_connected(member.number):
@@ -211,8 +214,11 @@ class Membership:
                     )
                 except ApiError:
                     continue
+                # If an unlisted node has contacted this one, keep asking until a member knows it.
                 if not unknown or self.members.knows(unknown):
                     return
+        # As a last resort ask a `--join` address, because all known members may have been replaced
+        # while this node was down.
         joined = [
             peer for peer in self.connections.options.join if peer != self.connections.advertised
         ]
@@ -221,8 +227,9 @@ class Membership:
             await self._ask_nodes_at(joined[self._joined_asked % len(joined)])
 
     async def _ask_nodes_at(self, peer: str) -> None:
-        """Fetch the member list from the node at the address `peer`, ignoring failures. Pass only a
-        configured address, because an unknown node could claim anything."""
+        """Replace this node's copy of the member list with that of the node at the address `peer`.
+        Failures are ignored. The response is trusted, so `peer` must come from this node's own
+        configuration."""
         host, port = address(peer)
         try:
             response = await self.connections.transport.request_address(
@@ -290,8 +297,8 @@ class Membership:
 
 @dataclass(eq=False)
 class ClusterBootstrap:
-    """Decides which cluster this node belongs to. Each start of the node calls `check_cluster`,
-    then `enter`."""
+    """Gets a starting node into a cluster: the one that its data belongs to, one that it joins, or
+    a new one. Call `check_cluster` first, then `enter`."""
 
     store: ReplicaStore
     members: Members
@@ -300,8 +307,9 @@ class ClusterBootstrap:
 
     def __post_init__(self) -> None:
         self._begins: asyncio.Future[str] | None = None
-        """Exists while the node waits to join a cluster. Setting its result to a cluster id makes
-        the node start that cluster instead."""
+        """Lets an administrator interrupt this node's attempts to join a cluster. Resolving the
+        future with a cluster id makes the node found a new cluster with that id. None unless the
+        node is trying to join."""
 
     @property
     def is_waiting(self) -> bool:
@@ -309,8 +317,12 @@ class ClusterBootstrap:
         return self._begins is not None
 
     def check_cluster(self, log: LogStore, has_replicas: bool) -> None:
-        """Check the data directory against `--cluster-id`. Without `--join`, an empty directory
-        starts a cluster with that id. Raises `StorageFailed` for another cluster's data."""
+        """Raise `StorageFailed` if the data directory belongs to a different cluster than the one
+        given by `--cluster-id`.
+
+        If the directory is empty and `--join` was not given, record that id for the new cluster
+        that this node will found.
+        """
         wanted = self.connections.options.cluster_id
         if not wanted or log.notes.identity.cluster_id == wanted:
             return
@@ -326,10 +338,14 @@ class ClusterBootstrap:
     async def enter(
         self, log: LogStore, recovered: dict[int, RecoveredShard]
     ) -> dict[int, RecoveredShard]:
-        """Listen for peers, and join or start a cluster if the directory belongs to none. Returns
-        the directory's replicas.
+        """Start listening for other nodes and, if this node has no replicas yet, join or found a
+        cluster.
 
-        Raises `StorageFailed` if the data cannot belong to the cluster, and `StoreRemoved`.
+        `recovered` holds the replicas found on disk, by shard. Returns the replicas that the node
+        should open: those same ones, or new ones if it has founded a cluster.
+
+        Raises `StorageFailed` if the data directory does not fit the cluster, and `StoreRemoved` if
+        the cluster has removed this node.
         """
         notes = log.notes
         numbers = {host_node(found.replica_id) for found in recovered.values()}
@@ -361,8 +377,9 @@ class ClusterBootstrap:
         return recovered
 
     def _accept_welcome(self, log: LogStore, welcome: Welcome) -> None:
-        """Become a member of the cluster that has accepted this node. Raises `StorageFailed` if the
-        number of shards differs or the data belongs to another cluster."""
+        """Finish joining a cluster by adopting the node number and cluster id from its response
+        (`welcome`). Raises `StorageFailed` if this node is configured for a different number of
+        shards, or holds another cluster's data."""
         notes = log.notes
         if (own := self.store.shards.count) != welcome.shards:
             what = (
@@ -381,8 +398,8 @@ class ClusterBootstrap:
         self.connections.become(welcome.number, welcome.cluster_id)
 
     async def _check_is_no_copy(self, notes: LogNotes) -> None:
-        """Raise `StoreCopied` if another process runs with a copy of this data directory at this
-        node's previous address. Both would vote as the same replicas, which can lose messages."""
+        """Raise `StoreCopied` if this data directory was copied from a node that is still running.
+        The two nodes would vote under the same Raft identity, which could lose messages."""
         number, store = self.members.number, notes.identity.store_uuid
         me = next((node for node in self.members.all() if node.store == store), None)
         options = self.connections.options
@@ -392,6 +409,8 @@ class ClusterBootstrap:
             or me.peer in (f"{options.peer_host}:{options.peer_port}", options.peer_address)
         ):
             return
+        # If the original is running, it responds at the address that the member list has for this
+        # node.
         for response in await self.connections.ask_once(store, [me.peer], rpc.describe.encode()):
             with suppress(ApiError):
                 if rpc.describe.decode_response(response).number == number:
@@ -402,8 +421,9 @@ class ClusterBootstrap:
                     raise StoreCopied(self.store.directory.path, "start", what)
 
     async def _welcome(self, log: LogStore) -> Welcome | None:
-        """Request membership until a cluster grants it. Returns None if an administrator makes this
-        node start a cluster instead. Raises `StoreRemoved`."""
+        """Keep asking to join a cluster, and return its response once this node is accepted.
+        Returns None if an administrator tells the node to found a new cluster in the meantime.
+        Raises `StoreRemoved` if the cluster has removed this node."""
         self._begins = asyncio.get_running_loop().create_future()
         joining = asyncio.ensure_future(self.membership.join())
         either: list[asyncio.Future[Any]] = [joining, self._begins]
@@ -434,10 +454,11 @@ class ClusterBootstrap:
         return StorageFailed(self.store.directory.path, action, what)
 
     def begin_cluster(self, cluster_id: str) -> None:
-        """Make this node start a cluster with this id instead of waiting for one. Idempotent.
+        """Tell a node that is waiting to join a cluster to found a new one with this id instead.
+        Repeating the call is harmless.
 
-        Raises `Unprocessable` if its data belongs to another cluster or `ClusterOptions.cluster_id`
-        differs, and `Unavailable` while the node does not wait for a cluster.
+        Raises `Unprocessable` if the node's data or its `--cluster-id` names a different cluster.
+        Raises `Unavailable` if the node is not waiting to join.
         """
         log, wanted = self.store.log, self.connections.options.cluster_id
         if log is None:

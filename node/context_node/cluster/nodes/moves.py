@@ -1,11 +1,11 @@
-"""Moves replicas and leaderships between nodes.
+"""Moves a shard's replicas, and the role of its leader, between nodes.
 
-The leader of a shard adds, promotes and removes its replicas. Every replica gets a new id, which
-its node makes durable before the shard's configuration names it. So no Raft message can create a
-replica.
+To add a replica, the shard's leader first asks the target node to create an empty one on disk,
+under a new id. Only then does it add that id to the Raft configuration. A node therefore never
+creates a replica because of a Raft message, which might be stale.
 
-Leaderships are transferred to other nodes on request, before this node stops, and while its disk is
-slow.
+A node hands its leader roles to other nodes when an administrator asks, before it shuts down, and
+while its disk or clock has a problem.
 """
 
 import asyncio
@@ -32,21 +32,24 @@ from context_node.state.api.errors import Unavailable, Unprocessable
 
 CHANGE_TIMEOUT_S = 20.0
 CONNECT_WAIT_S = 3.0
-"""Maximum time that a leader tries to reach the node of a new replica."""
+"""How long a shard's leader keeps trying to reach a node on which it wants to create a new
+replica."""
 
 BLANK_KEPT_S = 60.0
-"""Time after which a node removes an empty replica that the leader never added to the shard."""
+"""A new replica is first created empty, and then added to its shard's Raft group. If the second
+step has not happened after this many seconds, the node deletes the empty replica."""
 
 CAUGHT_UP_ENTRIES = 1_000
-"""Maximum number of entries that a learner may be behind when it becomes a voter."""
+"""A Raft learner can be promoted to a voter only if it is at most this many log entries behind the
+leader."""
 
 logger = logging.getLogger("contextstore.cluster")
 
 TRANSFER_TIMEOUT_S = 20.0
 
 TRANSFER_ATTEMPTS = 3
-"""Maximum number of attempts to transfer a leadership to one node. Raft aborts each after an
-election timeout, during which the shard takes no writes."""
+"""How many times a shard's leader tries to hand its role to a chosen node before giving up. The
+number is small because each attempt can block the shard's writes for one election timeout."""
 
 HAND_OVER_S = 2.0
 """Maximum time that a stopping node waits for other nodes to lead its shards and to commit pending
@@ -77,8 +80,8 @@ class ConfChanges:
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._created: dict[int, float] = {}
-        """By shard, when this node created a new, empty replica. The replica is removed if the
-        leader does not add it to the shard in time."""
+        """The event loop time at which this node created each new replica, by shard. It is used to
+        clean up empty replicas that were never added to their Raft group."""
         self.reports.on_led(self._drop_if_removed)
         self.reports.on_led(self._end_quarantine)
         self.endpoint.serve(rpc.create_replica, self.create_replica)
@@ -86,9 +89,11 @@ class ConfChanges:
         self.endpoint.serve(rpc.change_members, self.change_members)
 
     async def create_replica(self, shard: int, replica_id: int) -> None:
-        """Create a blank replica on this node, which waits for its leader's snapshot. Idempotent.
+        """Create an empty replica of a shard on this node, which the shard's leader will fill with
+        a snapshot. Repeating the call is harmless.
 
-        Raises `Unprocessable` if this node has another replica of the shard with data.
+        Raises `Unprocessable` if this node already holds the shard's data under a different replica
+        id.
         """
         if host_node(replica_id) != self.members.number:
             raise Unprocessable(
@@ -124,8 +129,8 @@ class ConfChanges:
         return replica_id
 
     async def _create_on(self, node: int, shard: int, replica_id: int) -> None:
-        """Make a node create a blank replica. Retries for `CONNECT_WAIT_S`: a node that has just
-        joined may not be connected yet."""
+        """Ask `node` to create an empty replica of a shard. If the node is unreachable, retry for
+        `CONNECT_WAIT_S` seconds, because it may have only just joined the cluster."""
         until = self._loop.time() + CONNECT_WAIT_S
         while True:
             try:
@@ -200,10 +205,12 @@ class ConfChanges:
             await asyncio.sleep(0.01)
 
     def _drop_if_removed(self, _node: int, led: ReportedShard) -> None:
-        """Drop this node's replica of a shard if it is not among the members that the leader
-        reported. A report from an older term or a lower applied index than the replica's is
-        ignored."""
+        """Delete this node's replica of a shard if it has been removed from the shard's Raft group.
+        `led` is a status report from the shard's leader, which lists the group's current
+        members."""
         replica = self.store.shards.held(led.shard)
+        # A report with an older term or a lower applied index than the replica's may be outdated,
+        # and is ignored.
         if (
             replica is None
             or replica.group.replica_id in led.members
@@ -221,15 +228,17 @@ class ConfChanges:
             )
 
     def _end_quarantine(self, _node: int, led: ReportedShard) -> None:
-        """Delete a corrupt replica's files once the leader reports that it is no longer a
-        member."""
+        """Delete the files of a corrupt replica on this node once that replica has been removed
+        from its Raft group. `led` is a status report from the shard's leader, which lists the
+        group's current members."""
         if led.shard in self.store.quarantined and all(
             host_node(member) != self.members.number for member in led.members
         ):
             self.spawn(self._drop(partial(self.store.drop_quarantined, led.shard)), "drop replica")
 
     async def _drop(self, drop: Callable[[], Awaitable[None]]) -> None:
-        # While the storage starts over, nothing can be dropped. The leader reports again.
+        # Nothing can be deleted while the node reopens its storage. The leader's next report
+        # triggers another attempt.
         with suppress(Unavailable):
             await drop()
 
@@ -250,11 +259,8 @@ class LeaderTransfers:
         self.endpoint.serve(rpc.transfer_leader, self.transfer_leader)
 
     async def transfer_leader(self, shard: int, node: int) -> None:
-        """Make `node` the leader of a shard, and wait until this node no longer leads it.
-
-        Each attempt blocks the shard's writes. So this tries at most `TRANSFER_ATTEMPTS` times, and
-        only while the target node responds.
-        """
+        """Hand the leadership of a shard from this node to `node`, and wait until this node has
+        stepped down. Raises `Unavailable` if `node` does not take over."""
         if self.reports.find_leader(shard) == node:
             return
         leader = self.endpoint.require_leader(shard)
@@ -266,6 +272,8 @@ class LeaderTransfers:
         engine, options = self.store.running_engine(), self.connections.options
         now = self._loop.time()
         until, asks, asks_at = now + TRANSFER_TIMEOUT_S, 0, now
+        # Each attempt blocks the shard's writes, so make only a few, and only while the target
+        # responds.
         while leader.leads:
             status, now = leader.group.status(), self._loop.time()
             if now > until or (asks == TRANSFER_ATTEMPTS and not status.transferee):
@@ -288,9 +296,9 @@ class LeaderTransfers:
             raise NotShardLeader()
 
     async def hand_over(self) -> None:
-        """Transfer every leadership to the most up-to-date follower, and wait for pending writes,
-        at most `HAND_OVER_S`. So no shard needs an election when this node stops. A shard without
-        other voters keeps its leader."""
+        """Prepare for shutdown by handing each shard that this node leads to its most up-to-date
+        follower, so that no shard has to wait for an election timeout. Waits up to `HAND_OVER_S`
+        seconds for the transfers and for pending writes to finish."""
         until = self._loop.time() + HAND_OVER_S
         asks = 0.0
         while (now := self._loop.time()) < until:
@@ -299,6 +307,7 @@ class LeaderTransfers:
                 # silent for a moment.
                 self._transfer_all({})
                 asks = now + HAND_OVER_AGAIN_S
+            # A shard without other voters has nobody to take over.
             held = [
                 each
                 for each in self.store.shards.all()
@@ -312,8 +321,8 @@ class LeaderTransfers:
             self.store.engine.leaderships.log_losses(logger)
 
     async def run_fitness_watch(self) -> None:
-        """While this node's disk is full or slow, or its clock is skewed, transfer its leaderships
-        to nodes that are better off. Without such a node, no leadership moves."""
+        """Watch for a full disk, a slow disk or a wrong clock on this node. While it has such a
+        problem, hand the shards that it leads to healthier nodes, if there are any."""
         before = ""
         while True:
             await asyncio.sleep(FITNESS_CHECK_S)
@@ -330,9 +339,12 @@ class LeaderTransfers:
                 )
 
     def _unfitness(self) -> tuple[str, list[int]]:
-        """Return why this node should not lead shards, such as "the disk is full", or an empty
-        string. Also return the nodes that should not take over, because they have the same or a
-        worse problem."""
+        """Check whether this node has a problem that makes it a poor leader, and return `(reason,
+        nodes_to_avoid)`.
+
+        The reason is a phrase such as "the disk is full", or empty if all is well. The nodes to
+        avoid have the same or a worse problem, so they should not take over.
+        """
         spared = self.reports.nodes_with(NodeCondition.DISK_FULL)
         if self.store.space.is_full:
             return "the disk is full", spared
@@ -343,8 +355,8 @@ class LeaderTransfers:
         return "the clock is skewed" if self.clock.skew_ms() else "", spared
 
     def _transfer_all(self, spared: Collection[int]) -> int:
-        """Begin to transfer each leadership to the most up-to-date follower that is not on a
-        `spared` node. Returns the number of transfers."""
+        """Start handing each shard that this node leads to its most up-to-date follower. `spared`
+        lists the nodes that must not be chosen. Returns the number of transfers started."""
         engine = self.store.engine
         given = 0
         for replica in self.store.shards.all():

@@ -1,9 +1,11 @@
-"""The status reports that nodes send each other periodically: which shards the sender leads, what
-problems it has, and what its clock says. They let a node find the leader of a shard of which it has
-no replica.
+"""The status reports that nodes send each other periodically.
 
-Separate reports say how much of their rate limits API keys have used (`admission/rates.py`). A lost
-usage report is not sent again, so its requests count only on the node that served them.
+A report says which shards the sender leads, what problems it has, and what time its clock shows.
+From these reports, any node can find the leader of any shard.
+
+Nodes also tell each other how much each API key has been used, so that rate limits apply across the
+cluster (see `admission/rates.py`). If such a message is lost, that usage counts only on the node
+that served the requests.
 """
 
 import asyncio
@@ -28,27 +30,30 @@ from context_node.control.health.conditions import NodeCondition
 _reports = msgspec.msgpack.Decoder(Report)
 _encode = msgspec.msgpack.Encoder().encode
 
+# A node with at least this much disk space for new data does not report the amount.
 ROOM_BYTES_MAX = 1 << 30
 ROOM_UNIT_BYTES = 1 << 20
-"""A node rounds its free disk space down to this unit when it reports it to other nodes, so that
-not every write triggers a new report. Space above `ROOM_BYTES_MAX` is not reported."""
+"""A node reports its free disk space to the other nodes whenever the amount changes. It rounds the
+amount down to a multiple of this size, so that small writes do not trigger a report."""
 
 KEY_REPORT_DELAY_S = 0.02
-"""How long the usage of API keys is collected before it is reported to the other nodes."""
+"""Nodes share the usage of API keys in order to enforce rate limits across the cluster. A node
+batches its usage for this many seconds before sending it."""
 
 _key_reports = msgspec.msgpack.Decoder(dict[str, KeyReport])
 
 
 @dataclass(frozen=True, slots=True)
 class ReceivedReport:
-    """The newest report of another node."""
+    """A status report that this node has received from another node, with the time at which it
+    arrived."""
 
     report: Report
     at_s: float
     """When the status report arrived, in seconds of the event loop's clock."""
     reason: str = ""
-    """The sender's explanation of why it is not serving requests; empty in a regular status
-    report."""
+    """The sending node's explanation of why it cannot serve requests. Empty unless it has announced
+    such a failure."""
 
 
 class Reports:
@@ -63,9 +68,11 @@ class Reports:
         clock: ClusterClock,
     ) -> None:
         self.changed = asyncio.Event()
-        """Set when replicas or leaders may need to move. The waiter clears it."""
+        """An event that wakes the task that rebalances the cluster, for example when a node
+        connects or a shard gets a new leader. That task clears the event."""
         self.report_due = asyncio.Event()
-        """Set when the other nodes need a report at once. The waiter clears it."""
+        """Set this event to make the node send its status to the other nodes now, without waiting
+        for the next interval. The sending task clears it."""
         self.received: dict[int, ReceivedReport] = {}
         """The latest status report from each other node."""
         self._store = store
@@ -75,7 +82,8 @@ class Reports:
         self._led_listeners: list[Callable[[int, ReportedShard], None]] = []
         self._sent_report = b""
         self._reported: dict[int, tuple[int, int]] = {}
-        """By shard: the newest term that a leader reported, and that leader's node."""
+        """The last known leader of each shard, as `{shard: (Raft term, node number)}`, taken from
+        other nodes' status reports."""
         connections.on_message(REPORT, self._receive)
         connections.on_change(self._on_connection)
 
@@ -83,7 +91,8 @@ class Reports:
         self, led: Iterable[ReportedShard], conditions: tuple[str, ...], *, is_due: bool
     ) -> None:
         """Tell all other nodes which shards this node leads (`led`) and what problems it has
-        (`conditions`). A report that equals the previous one is sent only if `is_due`."""
+        (`conditions`). Nothing is sent if the status is the same as last time, unless `is_due`
+        forces it."""
         others, room = self._members.others(), self._store.space.room_bytes
         report = Report(
             tuple(led),
@@ -110,8 +119,8 @@ class Reports:
                 self._connections.send(member.number, REPORT, body)
 
     def on_led(self, listener: Callable[[int, ReportedShard], None]) -> None:
-        """Call `listener` with the node and the shard each time a node reports that it leads
-        one."""
+        """Register a callback for other nodes' status reports. It is called once for each shard
+        that the sender leads, with the sender's node number and that shard's status."""
         self._led_listeners.append(listener)
 
     def find_leader(self, shard: int) -> int:
@@ -126,7 +135,8 @@ class Reports:
         return self._reported.get(shard, (0, 0))[1]
 
     def shard_map(self) -> ShardMap:
-        """The shards that this node and each connected one lead, as far as this node knows."""
+        """Build the map that tells clients which node leads each shard. Nodes that this node cannot
+        reach are left out."""
         count = self._store.shards.count
         led: defaultdict[int, list[int]] = defaultdict(list)
         for shard in range(count):
@@ -144,8 +154,8 @@ class Reports:
         return [node for node, one in self.received.items() if condition in one.report.conditions]
 
     def disk_rooms(self) -> dict[int, int]:
-        """Return the bytes available for new data on each other node that is short of disk
-        space."""
+        """Return how many more bytes each of the other nodes can store, by node number. Nodes with
+        plenty of free disk space are left out."""
         return {
             node: room
             for node, received in self.received.items()
@@ -157,7 +167,8 @@ class Reports:
         return [node for node, received in self.received.items() if received.report.has_slow_disk]
 
     def relays_to(self, number: int) -> list[int]:
-        """The connected nodes that reported a connection to node `number`."""
+        """Return the nodes that could pass a request on to node `number`, because they are
+        connected both to it and to this node."""
         return [
             node
             for node, received in self.received.items()
@@ -184,8 +195,8 @@ class Reports:
         self._update_leaders(peer.node, report)
 
     def _update_leaders(self, node: int, report: Report) -> None:
-        """Record which shards a node says that it leads. Idle local replicas that wrongly take it
-        for their leader are woken, so that they can elect a new one."""
+        """Update this node's knowledge of who leads each shard from a status report that `node` has
+        sent."""
         for led in report.led:
             known_term, _ = self._reported.get(led.shard, (0, 0))
             if led.term > known_term:
@@ -195,7 +206,9 @@ class Reports:
                 for listener in self._led_listeners:
                     listener(node, led)
         if (engine := self._store.engine) is not None:
-            # A group may quiesce while its leader stops because of a defect. Nothing else wakes it.
+            # An idle follower has paused its election timer, so it would never notice that its
+            # leader's replica has failed on a node that is still alive. Wake it, so that it can
+            # start an election.
             still_led = {led.shard for led in report.led}
             following = led_by(engine.replicas.values(), node)
             engine.wake([replica.shard for replica in following if replica.shard not in still_led])
@@ -212,7 +225,8 @@ def share_rates(
     rates: KeyRates, members: Members, connections: MemberConnections, clock: Callable[[], float]
 ) -> None:
     """Start exchanging the usage of API keys with the other nodes, so that rate limits hold across
-    the cluster. `clock` must be the clock that `rates` is used with."""
+    the cluster. `rates` is this node's rate limiter, and `clock` must be the same time source that
+    its other callers use."""
     loop = asyncio.get_running_loop()
 
     def send() -> None:

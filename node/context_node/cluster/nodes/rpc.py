@@ -1,15 +1,15 @@
 # mypy: disable-error-code="empty-body"
-"""The messages and calls that keep a cluster together, with their types.
+"""Declares the messages and remote procedure calls that nodes use to manage their cluster.
 
-The functions below are only signatures: a decorator turns each into a `RemoteCall`, which encodes
-and decodes the declared types. The function's name is the call's name on the wire. `Endpoint` makes
-the calls and handles them:
+The decorated functions have no bodies. The decorator turns each signature into a `RemoteCall`,
+which encodes and decodes the declared types, and uses the function's name on the wire. An
+`Endpoint` sends and serves the calls:
 
     status = await endpoint.call(node, rpc.describe)
     endpoint.serve(rpc.describe, describe)
 
-A request with other types than declared is refused before it reaches a handler. The calls for
-operations on contexts follow from their methods: see `service/routing.py`.
+A request whose arguments do not match the declared types is refused before it reaches a handler.
+Calls that read or write contexts are declared in `service/routing.py`.
 """
 
 from collections.abc import Callable, Mapping
@@ -40,19 +40,19 @@ from context_node.storage.databases.rows import StateDigest
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):
-    """The response to a node that became a member."""
+    """The response that a node receives when a cluster accepts its request to join."""
 
     number: int
-    """The number assigned to the new member."""
+    """The node number that the cluster has assigned to the joining node."""
     cluster_id: str
     shards: int
-    """Number of shards of contexts in the cluster."""
+    """The number of shards over which the cluster spreads its contexts."""
     nodes: tuple[NodeRecord, ...]
-    """All members."""
+    """All members of the cluster, including the node that has just joined."""
 
 
 class Follower(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's progress as its leader sees it."""
+    """How much of the Raft log a replica has received, according to its shard's leader."""
 
     replica_id: int
     match_index: int
@@ -73,7 +73,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
     is_joint: bool
     failure: str | None
     followers: tuple[Follower, ...]
-    """The progress of the shard's replicas. Empty unless this replica is the leader."""
+    """How much of the Raft log each of the shard's replicas has received. Only a leader knows this,
+    so it is empty for other replicas."""
     is_corrupt: bool = False
     is_restoring: bool = False
 
@@ -86,7 +87,8 @@ class NodeHealth(msgspec.Struct, frozen=True, array_like=True):
     disk_size_bytes: int | None = None
     certificate_expires_at: str | None = None
     reason: str = ""
-    """Explains the problems that show only in comparison with other nodes, such as clock skew."""
+    """A human-readable explanation of any problem that the node has found by comparing itself with
+    other nodes, such as a wrong clock."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -99,22 +101,25 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the node is not ready."""
     replicas: tuple[ReplicaStatus, ...]
     epoch: int = 0
-    """The highest fencing token that an admin change has carried; changes with a lower one are
-    refused. It is 0 if the node has no replica of the cluster-wide state."""
+    """The highest fencing token that the cluster has seen in an admin request. Requests with a
+    lower token are refused, which locks out a replaced operator process. This is 0 if the node has
+    no copy of the cluster's settings yet."""
     factor: int = 0
-    """The number of replicas that each shard should have; 0 if the node has no replica of the
-    cluster-wide state."""
+    """The number of replicas that each shard should have, or 0 if the node has no copy of the
+    cluster's settings yet."""
     revision: int = 1
     """The newest version of log commands that the node's release supports."""
     has_slow_disk: bool = False
     archive: ArchiveView | None = None
     """How far the Postgres archive lags behind this node; None without an archive."""
     secrets: tuple[str, ...] = ()
-    """The names of the cluster secrets that the node accepts, the newest first."""
+    """Fingerprints of the shared secrets that this node accepts when other nodes authenticate,
+    newest first."""
     health: NodeHealth = NodeHealth()
     last_backup: BackupRecord | None = None
     unreachable_s: dict[int, float] = {}
-    """Seconds for which each member has been unreachable from all nodes."""
+    """The members that no node can reach, as `{node number: seconds for which it has been
+    unreachable}`."""
     services: dict[str, ServiceView] = {}
 
 
@@ -124,43 +129,52 @@ timestamp, `at_ms`."""
 
 
 RAFT, REPORT, QUIESCE, AWAKE, BEAT, KEYS = b"R", b"L", b"Q", b"W", b"B", b"K"
-"""The first byte of a one-way message between nodes, which gives its type. In order: Raft messages,
-a status report, a leader's notice that idle groups stop their heartbeats, a follower's objection to
-that notice, a sign of life, and the usage of API keys."""
+"""The first byte of a one-way message between nodes, which identifies its type.
+
+- `RAFT`: a batch of Raft messages.
+- `REPORT`: the sender's periodic status report.
+- `QUIESCE`: a leader announces that it is pausing the heartbeats of idle shards.
+- `AWAKE`: a follower asks the leader to resume those heartbeats.
+- `BEAT`: the sender is still alive.
+- `KEYS`: the recent usage of API keys, for rate limits.
+"""
 
 
 class ReportedShard(msgspec.Struct, frozen=True, array_like=True):
-    """A shard that the reporting node leads."""
+    """The status of one shard, which its leader includes in its periodic report to the other
+    nodes."""
 
     shard: int
     term: int
     applied: int
-    """The leader's applied index."""
+    """The index of the last Raft log entry that the shard's leader has applied."""
     members: tuple[int, ...]
-    """The ids of the shard's replicas, as of the leader's applied index."""
+    """The ids of all replicas in the shard's Raft group, according to the log entries that the
+    leader has applied."""
     replicas_reachable: int
-    """Number of up-to-date voters on nodes that the leader is connected to."""
+    """How many of the shard's voting replicas are both up to date and reachable from the leader."""
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):
-    """The periodic report of a node to the other members."""
+    """The status report that each node periodically sends to all others: which shards it leads, and
+    how healthy it is."""
 
     led: tuple[ReportedShard, ...]
     level: int = 1
-    """The newest version of log commands that the cluster may use (its feature level), as the
-    sender knows it."""
+    """The newest version of Raft log commands that the cluster has enabled, as far as the sending
+    node knows."""
     has_slow_disk: bool = False
     peer: str = ""
-    """The address that other nodes dial (`host:port`)."""
+    """The `host:port` at which other nodes can reach the sending node."""
     conditions: tuple[str, ...] = ()
     """The node's current problems, as `NodeCondition` values. A newer version may send unknown
     ones."""
     unreached: tuple[int, ...] | None = None
-    """The members to which the sender has no connection. None if the sender has only announced that
-    it cannot serve, instead of sending a full report."""
+    """The numbers of the nodes that the sending node is not connected to. None means unknown,
+    because the sender has failed and cannot send a full report."""
     clock_ms: int | None = None
-    """The sender's clock in Unix milliseconds. None if the sender has only announced that it cannot
-    serve, instead of sending a full report."""
+    """The sending node's current time, in Unix milliseconds. None means unknown, because the sender
+    has failed and cannot send a full report."""
     disk_room_bytes: int | None = None
     """Disk space available for new data, rounded down; None if the node has plenty."""
 
@@ -179,8 +193,8 @@ class RemoteCall(Generic[*Arguments, Result]):
     """A call between nodes, with the types of its arguments and result."""
 
     def __init__(self, name: str, types: Mapping[str, Any], *, is_write: bool) -> None:
-        """`types` maps the argument names, in order, to their types, and `return` to the result's
-        type."""
+        """Declare a call named `name`. `types` has the form of a function's annotations, such as
+        `{"shard": int, "return": str}`. `is_write` says whether the call changes state."""
         self.name = name
         self.is_write = is_write
         """Whether the call changes state, so that a lost response leaves its outcome unknown."""
@@ -258,8 +272,9 @@ def _write(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, 
 
 @_write
 def join(member: RegisterNode, cluster_id: str) -> Welcome:
-    """Register a node as a member. `cluster_id` is the cluster that its data belongs to, or
-    empty."""
+    """Ask the cluster to add the calling node to its members, or to update that node's details.
+    `cluster_id` is the cluster that the caller's data already belongs to, and is empty for a new
+    node."""
 
 
 @_read

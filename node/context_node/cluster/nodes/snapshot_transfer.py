@@ -1,8 +1,8 @@
-"""Sends snapshots to replicas that are too far behind to catch up from the log.
+"""Sends snapshots to replicas that are too far behind to catch up from the Raft log.
 
-The leader copies its state and Raft announces the snapshot. The follower fetches the chunks from
-the leader, installs the snapshot and reports the outcome. The copy stays on the leader's disk until
-no chunk has been requested for `SNAPSHOT_KEPT_S`.
+The leader writes a snapshot of the shard to its disk, and tells the follower about it in a Raft
+message. The follower downloads the snapshot in chunks, installs it, and reports back. The leader
+deletes the snapshot once no chunk has been requested for `SNAPSHOT_KEPT_S` seconds.
 """
 
 import asyncio
@@ -45,9 +45,9 @@ class SnapshotTransfers:
         spawn: Callable[[Coroutine[Any, Any, None], str], None],
     ) -> None:
         self.taken = 0
-        """Snapshots taken here for other nodes."""
+        """The number of Raft snapshots that this node has created for followers on other nodes."""
         self.installed = 0
-        """Snapshots installed here."""
+        """The number of Raft snapshots that this node has downloaded from leaders and installed."""
         self.received_bytes = 0
         """Bytes of snapshots fetched from other nodes."""
         self._store = store
@@ -55,8 +55,8 @@ class SnapshotTransfers:
         self._spawn = spawn
         self._loop = asyncio.get_running_loop()
         self._snapshots: dict[int, list[tuple[Snapshot, float]]] = {}
-        """The snapshots on offer for each shard, each with the time when a chunk was last
-        requested."""
+        """The Raft snapshots that followers can download from this node, by shard. Each is paired
+        with the time of its last use, so that unused ones can be deleted."""
         self._is_taking: set[int] = set()
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         endpoint.serve(rpc.snapshot_chunk, self._chunk)
@@ -65,7 +65,8 @@ class SnapshotTransfers:
     # --- on the leader ------------------------------------------------------------------------
 
     async def run_snapshots(self) -> None:
-        """Take the snapshots that followers need, and remove those that are no longer requested."""
+        """Run the background loop that creates Raft snapshots for followers that are far behind,
+        and deletes the snapshots that nobody is downloading any more."""
         while True:
             await asyncio.sleep(SNAPSHOT_CHECK_S)
             for replica in self._store.shards.all():
@@ -131,8 +132,12 @@ class SnapshotTransfers:
                 replica.group.clear_snapshot()
 
     async def _chunk(self, shard: int, index: int, number: int) -> bytes:
-        """A chunk of an announced snapshot. Raises `Unprocessable` if the snapshot was removed, and
-        `Unavailable` if it cannot be read."""
+        """Return chunk `number` of a shard's Raft snapshot to a follower that is downloading it.
+        `index` is the log index at which the snapshot was taken.
+
+        Raises `Unprocessable` if the snapshot has been deleted, and `Unavailable` if it cannot be
+        read.
+        """
         kept = self._snapshots.get(shard, [])
         for position, (snapshot, _) in enumerate(kept):
             if snapshot.manifest.index == index:
@@ -151,7 +156,8 @@ class SnapshotTransfers:
         )
 
     async def _done(self, shard: int, replica_id: int, is_installed: bool) -> None:
-        """Pass a follower's result to Raft: it has installed its snapshot, or failed."""
+        """On a shard's leader, tell Raft whether a follower managed to install the snapshot that it
+        was sent."""
         replica, engine = self._store.shards.held(shard), self._store.engine
         if replica is not None and replica.leads and engine is not None:
             with replica.guarding():
@@ -161,7 +167,8 @@ class SnapshotTransfers:
     # --- on the follower ----------------------------------------------------------------------
 
     def install(self, replica: Replica, ready: Ready) -> None:
-        """Start to replace a replica by the snapshot that Raft announces in `ready`."""
+        """Start a background task that downloads a snapshot from the shard's leader and replaces
+        this replica's data with it. `ready` is the output of raft-rs that names the snapshot."""
         assert ready.snapshot is not None
         _index, _term, _conf_state, data = ready.snapshot
         self._spawn(

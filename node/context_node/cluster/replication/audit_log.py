@@ -13,8 +13,8 @@ logger = logging.getLogger("contextstore.audit")
 _ERASURES = Counter(
     {(PURGE, cause): 0 for cause in get_args(Cause)} | {(ERASE_MESSAGE, "request"): 0}
 )
-"""Counts the purged contexts and erased messages that this node has handled as the leader, by
-action and cause."""
+"""The counts behind the `contextstore_erasures` metric: how many contexts and messages this node
+has permanently deleted as a shard's leader. Keys are (action, cause)."""
 
 
 def log_event(event: AuditEvent, context_id: str = "") -> None:
@@ -45,8 +45,8 @@ def log_erasure(event: AuditEvent, context_id: str) -> None:
 
 
 def erasure_counts() -> Metric:
-    """Return the metric that counts erasures. Only the leader counts an erasure, so the nodes'
-    values can be summed."""
+    """Return the Prometheus counter of permanently deleted contexts and messages. Only a shard's
+    leader counts a deletion, so summing over all nodes gives the cluster's total."""
     counts = CounterMetricFamily(
         "contextstore_erasures",
         "Purged contexts and erased messages. The cause `retention` counts expired contexts.",

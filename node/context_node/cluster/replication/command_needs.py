@@ -1,4 +1,5 @@
-"""What a command needs: free space before it is proposed, and stored data before it is applied."""
+"""Works out what a Raft log command needs: how much storage it will use, and which data must be
+read from the database before it can be applied."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -121,7 +122,7 @@ WithoutKey = (
     | WithdrawQuotes
     | WithholdMessages
 )
-"""Commands for a context that have no idempotency key."""
+"""The Raft log commands that act on one context and do not carry an idempotency key."""
 
 
 WithText = (
@@ -139,8 +140,12 @@ WithText = (
 def load_context(
     context_id: str, state: ShardState, store: StateStore, rows: Callable[[int], Rows]
 ) -> Context | None:
-    """Read a context from the database into `state`; None if it does not exist. `rows` returns a
-    reader of stored messages, given the context's internal number."""
+    """Read a context from the shard's database, cache it in the in-memory `state`, and return it.
+    Returns None if the context does not exist.
+
+    `rows` takes the context's numeric id in the database, and returns a function that reads its
+    stored messages.
+    """
     row = store.context_by_id(context_id)
     if row is None or row.ordinal in state.changes.purged:
         return None
@@ -154,9 +159,11 @@ def load_context(
 
 
 def needs_stored_rows(command: Command, state: ShardState) -> bool:
-    """Whether a command works on the database's rows, as erasing an old message does. The replica
-    must then write its in-memory changes to the database both before and after it applies the
-    command."""
+    """Return whether the shard's database must be fully up to date for this command to be applied.
+
+    A replica normally buffers its changes in memory. Some commands, such as erasing an old message,
+    work directly on database rows, so the buffer must be flushed before and after them.
+    """
     # After a clock reset, a pending deletion of old idempotency keys would delete new ones too.
     if isinstance(command, EraseMessage | FinishLoad | ResetClock):
         return True
@@ -170,9 +177,9 @@ def needs_stored_rows(command: Command, state: ShardState) -> bool:
 def without_references(
     command: Command, context_of: Callable[[str], Context | None], store: StateStore
 ) -> Command:
-    """Fill in the messages that a command only refers to. To keep the Raft log small, a command may
-    point to messages that are already stored instead of carrying them. Raises `RowsGone` if they
-    cannot be read."""
+    """Return `command` with its references to stored messages replaced by the messages themselves.
+    Commands use such references to keep the Raft log small. Raises `RowsGone` if a referenced
+    message cannot be read."""
     if isinstance(command, Returning) and has_references(command):
         context = context_of(command.context_id)
         if context is not None:
@@ -187,8 +194,12 @@ def found_for(
     context_of: Callable[[str], Context | None],
     store: StateStore,
 ) -> Found:
-    """Fetch the stored data that a command needs before it is applied. Loads its contexts through
-    `context_of`, and returns the rows of its idempotency key and message ids."""
+    """Read from the database what the state machine will need in order to apply `command`.
+
+    The result holds, for example, any earlier use of the command's idempotency key or message ids,
+    so that a retry can be recognized. This also calls `context_of` for each affected context, to
+    load it into memory.
+    """
     key: KeyUse | None = None
     ids: list[str] = []
     if isinstance(command, AppendMessages):
@@ -226,12 +237,11 @@ def found_for(
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
-    """Whether a command that changed no context may still have left erased text in the Raft log, so
-    that the log's files must be cleaned again.
+    """Return whether a command that had no effect may still have put erased text back into the Raft
+    log. If so, the log's files must be wiped again.
 
-    For example, a client retries an append after its message was erased. The retry has no effect,
-    but its log entry contains the text. A late summary or a part of a cancelled fork can do the
-    same.
+    For example, a client retries an append after the user has erased that message. The retry is
+    ignored, but its log entry contains the message's text.
     """
     # `BeginWithdrawal` carries no text itself, but earlier appends may carry the erased text among
     # their candidates for recall.
@@ -239,6 +249,8 @@ def may_have_erased_text(command: Command, state: ShardState) -> bool:
         return True
     if isinstance(command, AppendMessages) and command.recall and command.recall.shared:
         return True
+    # The rows of a cancelled fork may contain erased text. So may a summary that arrives late
+    # (below).
     if isinstance(command, LoadRows):
         return command.part.name.encode() not in state.uploads
     if not (isinstance(command, WithText) or (type(command) is PutConfig and command.head)):
@@ -254,9 +266,13 @@ def added_bytes(
     context_of: Callable[[str], Context | None],
     store: StateStore,
 ) -> int:
-    """Estimate how many bytes a command adds to its context. A retry of a completed write adds 0,
-    so that it gets its original result even at the storage limit (H4). Raises
-    `IdempotencyConflict`."""
+    """Estimate how many bytes of storage a command would add, for checking storage limits.
+    `command_bytes` is the command's encoded size.
+
+    A retry of a completed write counts as 0, so that it gets its original result even when the
+    limit has been reached (promise H4 in `docs/promises.md`). Raises `IdempotencyConflict` if the
+    idempotency key was used for a different request.
+    """
     if isinstance(command, MakesRoom | LoadRows | FinishLoad):  # A fork counts its own rows.
         return 0
     if isinstance(command, StoreChunk):
@@ -284,15 +300,20 @@ def added_bytes(
 
 
 def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str, IdRow]:
-    """Look up message ids in memory and in the database. Unknown ids are left out of the result."""
+    """Find out which of these message ids exist in a context, and return what is stored about each,
+    keyed by id. This includes recent messages that have not been written to the database yet."""
     fresh = {name: context.fresh_ids[name] for name in ids if name in context.fresh_ids}
     others = [name for name in ids if name not in fresh]
     return store.message_ids(context.ordinal, others) | fresh
 
 
 class AppliedRows:
-    """Reads database rows as the command being applied sees them, including its own changes. All
-    earlier commands must have been flushed to `store`. Methods raise `StorageError`."""
+    """Lets a command that is being applied read the shard's database, with the command's own
+    unsaved `changes` laid over the stored rows.
+
+    The changes of all earlier commands must already be in the database. Methods raise
+    `StorageError` if a read fails.
+    """
 
     def __init__(self, store: StateStore, changes: Changes) -> None:
         self._store = store

@@ -1,8 +1,8 @@
-"""Runs slow work on a large window in a thread, so that it does not block the event loop (S1). The
-thread uses a private copy of the shard's state machine.
+"""Runs slow work on a large window in a thread, so that it does not block the event loop.
 
-The copy is read from the database, as after a restart, so it gives the same results as the original
-(W5). Each replica can therefore decide for itself which commands it applies in this way.
+The thread works on a private copy of the shard's state machine, read from the database. The copy
+gives the same results as the original, so replicas stay identical even if only some of them use a
+thread. See promises S1 and W5 in `docs/promises.md`.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,18 +26,19 @@ Result = TypeVar("Result")
 
 
 class MachineCopy(NamedTuple):
-    """A private copy of a shard's state machine, with which a thread can work on one context, and
-    the database view that it reads from."""
+    """A private copy of a shard's state machine, together with its own connection for reading the
+    database. It lets a thread do slow work on one context without touching the original."""
 
     machine: Machine
     store: StateStore
 
     def apply(self, index: int, command: Command) -> CommandOutcome:
-        """Apply a command to this copy of the state machine. It also loads the context's whole
-        window, so that the copy stays usable after its database connection closes."""
+        """Apply the Raft log command at `index` to this copy of the state machine, and return its
+        outcome."""
         machine, context_of = self.machine, self.machine.contexts.get
         command = without_references(command, context_of, self.store)
         outcome = machine.apply(index, command, found_for(command, machine, context_of, self.store))
+        # Load the whole window now, so that it stays usable after the database connection closes.
         for context in machine.contexts.values():
             context.window.items  # noqa: B018 - it loads them
             context.record()  # It caches what the next flush needs.
@@ -45,7 +46,8 @@ class MachineCopy(NamedTuple):
 
 
 def items_in_memory(context: Context | None) -> list[Item] | None:
-    """Return a window's items if all of them are in memory; otherwise None."""
+    """Return the messages and summaries that make up a context's window, if they are all in memory.
+    Returns None if any would have to be read from the database, or if `context` is None."""
     if context is None or context.window.unloaded.unread_count:
         return None
     return context.window.items_from(0)
@@ -57,10 +59,12 @@ def work_on_copy(
     items: Sequence[Item] | None,
     job: Callable[[MachineCopy], Result],
 ) -> Result:
-    """Run `job` on a copy of the state machine that is read from the database. Safe in any thread.
+    """Build a private copy of a shard's state machine with one context loaded, and return
+    `job(copy)`. This is safe to call from any thread.
 
-    `store` must be fully flushed, and must not be written during the call. `items` are the window's
-    items, if they are already in memory. Raises `StorageError`.
+    The copy is read from the database `store`, which must be up to date and must not change during
+    the call. If the contents of the context's window are already in memory, pass them as `items` to
+    avoid reading them again. Raises `StorageError`.
     """
     with store.reader() as reader:
         machine = read_machine(reader.applied(), reader.policies())
@@ -71,10 +75,10 @@ def work_on_copy(
 
 
 def adopt(machine: Machine, copy: Machine) -> None:
-    """Replace a state machine's state with that of its copy. The original must not have changed
-    since it was copied. Contexts are updated in place, because requests may hold references to
-    them."""
+    """Bring `machine` up to date after a thread has applied a command to a private `copy` of it.
+    `machine` must not have changed since the copy was made."""
     contexts = machine.contexts
+    # Update the contexts in place, because requests may hold references to them.
     for context_id, new in copy.contexts.items():
         kept = contexts.setdefault(context_id, new)
         for name in Context.__slots__:

@@ -1,10 +1,12 @@
-"""Refuses writes that would use up the disk space that is reserved for deletions and maintenance.
+"""Refuses writes before the disk is completely full, so that space remains for deletions and
+maintenance.
 
-Free space is measured only now and then. In between, each accepted command is deducted from the
-last measurement. A new measurement also deducts the commands that are accepted but not yet written.
+Free space is measured only now and then. In between, it is estimated by subtracting the size of
+each accepted write. Each new measurement is also reduced by the writes that have not reached the
+disk yet.
 
-An upload reserves the space for a whole file with its first chunk. So of several uploads that do
-not fit together, some complete, and the others are refused before they have written anything.
+A file upload reserves space for the whole file when its first chunk arrives. This keeps concurrent
+uploads from filling the disk together and all failing halfway.
 """
 
 import math
@@ -17,31 +19,32 @@ from context_node.state.shard.file_state import CHUNK_BYTES, StoreChunk
 from context_node.storage.disk import DiskSpace
 
 COPIES: Final = 4
-"""Number of copies of a write that can be on disk at once: in the log, the state database, and
-their two WALs."""
+"""A write's size is multiplied by this to estimate the disk space that it needs. It can be in four
+files at once: the Raft log, the shard's database, and the SQLite write-ahead log of each."""
 
 SMALL_BYTES: Final = 64 << 10
-"""Size below which a write is still accepted on a nearly full disk that already refuses larger
-writes. Chunks of uploaded files never count as small."""
+"""When the disk is nearly full, large writes are refused first. Writes smaller than this many bytes
+are accepted for a while longer, unless they are part of a file upload."""
 
 DISK_FULL: Final = (
     "The disk is full: only reads and deletions work. Writes work again as soon as there is space."
 )
 FULL_RETRY_S: Final = 5
-"""Delay before the retry of a write that a full disk refused. Space comes back only slowly."""
+"""The number of seconds that a client is told to wait before it retries a write that was refused
+for lack of disk space."""
 
 
 class DiskRoom:
-    """The disk space that one replica may use for new data. It is unlimited until first
-    measured."""
+    """Tracks how much disk space one replica may still use, and refuses writes that would not fit.
+    No limit applies until the disk's free space has been measured for the first time."""
 
     def __init__(self, space: DiskSpace) -> None:
         self.is_full = False
         self._space = space
         self._charged_max = math.inf
         self._claims: dict[bytes, int] = {}
-        """For each upload, the bytes of its current file that are reserved but have not arrived
-        yet."""
+        """The disk space reserved for file uploads in progress: for each upload's id, the number of
+        bytes of the file that have yet to arrive."""
 
     def note(self, room_bytes: float, *, is_full: bool) -> None:
         """Set how many more bytes of disk space the shard may use. With `is_full`, all new data is
@@ -78,12 +81,14 @@ class DiskRoom:
         self._space.charged_bytes += COPIES * size_bytes
 
     def drop_claims(self, kept: Container[bytes]) -> None:
-        """Release the space reserved for all uploads that are not in `kept`."""
+        """Release the disk space reserved for file uploads that have ended. `kept` holds the ids of
+        the uploads that are still in progress."""
         self._claims = {name: size for name, size in self._claims.items() if name in kept}
 
     def owed_bytes(self, unstored_bytes: int) -> int:
-        """Return the disk space still needed for unfinished uploads and for `unstored_bytes` of
-        commands."""
+        """Return how much disk space is promised to writes that were accepted but are not stored
+        yet. This covers the rest of any unfinished file uploads, plus pending commands whose total
+        size is `unstored_bytes`."""
         return COPIES * (unstored_bytes + sum(self._claims.values()))
 
     def _unclaimed_bytes(self, chunk: StoreChunk) -> int:
@@ -91,5 +96,5 @@ class DiskRoom:
 
 
 def _bytes_from(chunk: StoreChunk) -> int:
-    """Return the bytes from the start of this chunk to the end of its file."""
+    """Return how many bytes of an uploaded file remain, counting from the start of this chunk."""
     return chunk.size_bytes - chunk.number * CHUNK_BYTES

@@ -1,14 +1,13 @@
 """The main loop of a node's Raft groups, and the writer of the log that they share.
 
 For each group with pending work, `Engine` writes new entries to the log, sends messages to other
-nodes, applies committed entries and answers the waiting writes. The order is essential: see the
-rules P1 to P14 in docs/internals/rules.md. A group is told that its entries are durable only after
-their fsync (P12), and only then may they be committed, applied and acknowledged. After a failed log
-write, nothing more is written or acknowledged (P10).
-
-`LogWriter` writes the entries of all groups in batches. While one batch is being synced, it
-collects the next, so that one fsync serves all shards. Maintenance jobs on the log run between two
+nodes, applies committed entries and answers the waiting requests. `LogWriter` writes the entries of
+all groups in batches, so that one fsync serves all shards. Maintenance jobs on the log run between
 batches.
+
+Durability depends on the order of these steps. An entry counts as stored on this node only after
+its fsync, and after a failed write nothing more is written or acknowledged.
+`docs/internals/rules.md` lists all such rules, which comments here cite as P1 to P14.
 """
 
 import asyncio
@@ -38,17 +37,22 @@ ShardMessage = tuple[int, bytes]
 """(shard, packed Raft message), as sent between nodes. It is a plain tuple for speed."""
 
 GATHER_S = 0.005
-"""Maximum time that a batch of log writes waits for more records before it is committed."""
+"""Writes to the Raft log are collected into batches that share one fsync. This is the longest that
+a batch waits for more writes, in seconds."""
 
 # PostgreSQL's `commit_delay` is similar, but sleeps.
 QUIET_TURNS = 3
-"""A batch of Raft log writes goes to disk once nothing was added to it for this many event loop
-iterations. That is about how long a new request takes from its socket to the batch. So concurrent
-writers share an fsync, and a single writer loses only microseconds."""
+"""Writes to the Raft log are collected into batches that share one fsync. A batch is written once
+this many event loop iterations have passed without a new write.
+
+The value is about how long a new request takes to get from its socket into the batch. It costs a
+lone writer only microseconds.
+"""
 
 JOINING_TURNS = 5
-"""Extra event loop iterations for which a batch of log writes stays open when a request has been
-waiting to share its fsync (`next_batch`). They give that request time to add its write."""
+"""A request can save an fsync by sleeping until someone else starts a batch of Raft log writes (see
+`LogWriter.next_batch`). That batch then stays open for this many extra event loop iterations, so
+that the request has time to wake up and add its write."""
 
 
 class Engine:
@@ -75,7 +79,8 @@ class Engine:
     ) -> None:
         self.replicas: dict[int, Replica] = {}
         self.applied = 0
-        """Log entries applied since the start."""
+        """The number of Raft log entries that this node's replicas have applied since the engine
+        started."""
         self.leaderships = Leaderships()
         self.writer = LogWriter(
             loop,
@@ -95,18 +100,18 @@ class Engine:
         self._send = send
         self._on_snapshot = on_snapshot
         self.has_new_leader = False
-        """Set when a replica on this node becomes a leader. The heartbeat task clears it and has
-        the other nodes informed."""
+        """Whether a replica on this node has just become a leader. A background task polls this
+        flag, announces the change to the other nodes, and resets the flag."""
         self._outbox: dict[int, list[ShardMessage]] = {}
 
     @property
     def failure(self) -> BaseException | None:
-        """The reason why the log cannot be written; None while it can."""
+        """The error that stopped this node from writing its Raft log, or None if the log works."""
         return self.writer.failure
 
     @property
     def is_failed(self) -> bool:
-        """Whether the log cannot be written."""
+        """Whether a storage error has stopped this node from writing its Raft log."""
         return self.writer.failure is not None
 
     @property
@@ -148,11 +153,11 @@ class Engine:
         self.writer.commit()
 
     def tick(self) -> dict[int, list[QuiesceNotice]]:
-        """Advance the timers of all active Raft groups by one tick.
+        """Advance the timers of this node's Raft groups by one tick.
 
-        An idle group that this node leads is put to sleep (quiesced) instead, so that it sends no
-        more heartbeats. Returns the notices that tell the followers so, by the node to send them
-        to.
+        To save traffic, a leader whose shard has become idle pauses its heartbeats, and its
+        followers must be told. Returns those notices for the caller to send, keyed by the receiving
+        node's number.
         """
         notices: dict[int, list[QuiesceNotice]] = {}
         for replica in list(self.replicas.values()):
@@ -173,9 +178,12 @@ class Engine:
         return notices
 
     def quiesce(self, node: int, notices: Iterable[QuiesceNotice]) -> list[int]:
-        """Handle a leader's notices that its idle Raft groups stop sending heartbeats. The replicas
-        here apply what is committed and stop their election timers. Returns the shards that must
-        stay active, because the replica here does not match the leader's state."""
+        """Handle an announcement from `node` that it is pausing Raft heartbeats for some idle
+        shards that it leads.
+
+        Each local replica that is fully in sync with that leader pauses its election timer. Returns
+        the remaining shards, for which the leader should keep sending heartbeats.
+        """
         awake = []
         for notice in notices:
             replica = self.replicas.get(notice.shard)
@@ -200,25 +208,32 @@ class Engine:
         return False
 
     def wake(self, shards: Iterable[int]) -> None:
-        """Restart the Raft timers of these shards, which stop while a shard is idle. A leader then
-        sends heartbeats for at least one election timeout."""
+        """Resume Raft's heartbeats and election timers for these shards, if they were paused
+        because the shards were idle. A woken leader stays active for at least one election
+        timeout."""
         for shard in shards:
             if (replica := self.replicas.get(shard)) is not None:
                 replica.is_quiesced = False
                 replica.awake_until = replica.ticks + replica.election_ticks
 
     def wake_led_by(self, node: int, silent_ticks: int = 0) -> None:
-        """Restart the election timers of the idle Raft groups whose leader is on `node`, which has
-        stopped responding. The `silent_ticks` that have already passed count towards the timeout,
-        so idle groups fail over as fast as active ones."""
+        """Let the idle shards led by `node` elect new leaders, because that node has stopped
+        responding.
+
+        Idle shards have paused their election timers, and this restarts them. `silent_ticks` is how
+        long the node has already been silent, which counts towards the election timeout.
+        """
         for replica in led_by(self.replicas.values(), node):
             replica.is_quiesced = False
             with suppress(Unavailable), replica.guarding():
                 replica.group.note_silence(silent_ticks)
 
     def receive(self, node: int, messages: Iterable[ShardMessage]) -> None:
-        """Process Raft messages of an authenticated node, each with its shard. Messages for
-        replicas that are not here, or in the name of another node's replicas, are dropped (P11)."""
+        """Deliver Raft messages from another node to this node's replicas.
+
+        A message is dropped if its recipient is not on this node, or if it claims to come from a
+        replica that is not on the sending `node` (rule P11 in `docs/internals/rules.md`).
+        """
         for shard, message in messages:
             replica = self.replicas.get(shard)
             if replica is None or replica.failure is not None or replica.is_installing:
@@ -244,10 +259,10 @@ class Engine:
                 replica.stop(error)
 
     def hand_over(self, replica: Replica, to: int) -> bool:
-        """Start to transfer the leadership from the local `replica` to the replica with the id
-        `to`. Returns False if the target is not a voter or is already taking over, or if the local
-        replica has just stopped."""
+        """Ask Raft to transfer a shard's leadership from the local `replica` to the replica whose
+        id is `to`. Returns whether a new transfer was started."""
         with suppress(Unavailable), replica.guarding():
+            # Raft declines if the target is not a voter, or is already taking over.
             if replica.group.transfer_leader(to):
                 self.leaderships.note_transfer(replica, to)
                 self.queue(replica)
@@ -255,8 +270,8 @@ class Engine:
         return False
 
     def lost(self, node: int) -> None:
-        """Tell Raft that messages to `node` were lost, so that leaders probe its replicas before
-        they stream entries again."""
+        """Tell the Raft leaders on this node that messages to `node` may have been lost. They then
+        check how far its replicas have got before they resume streaming log entries to them."""
         for replica in self.replicas.values():
             if replica.has_peers and replica.leads:
                 try:
@@ -278,9 +293,12 @@ class Engine:
             self._outbox.setdefault(host_node(to), []).append((shard, message))
 
     def _drain(self, replica: Replica, persisted: int | None = None) -> None:
-        """Process a replica's pending Raft work: send messages, queue log writes, apply entries and
-        serve reads. After an fsync, `persisted` is the number of the newest batch of raft-rs output
-        (`Ready`) that is now durable."""
+        """Do all of a replica's pending Raft work: send messages, queue log writes, apply committed
+        entries and serve reads.
+
+        raft-rs numbers the log writes that it asks for. After an fsync, pass the number of the
+        newest completed write as `persisted`.
+        """
         if replica.failure is not None or self.writer.failure is not None or replica.is_installing:
             return
         group = replica.group
@@ -317,9 +335,12 @@ class Engine:
         self.has_new_leader |= role == Role.LEADER
 
     def _send_messages(self, replica: Replica, ready: Ready) -> bool:
-        """Queue the outgoing messages in `ready`, a batch of output from raft-rs, holding back
-        those that must wait for an fsync. If `ready` announces a snapshot, start installing it
-        instead and return False; the caller must then ignore the rest of `ready`."""
+        """Queue the outgoing Raft messages in `ready`, a batch of output from raft-rs, and return
+        True.
+
+        If `ready` announces a snapshot from the leader, start installing that instead and return
+        False. The caller must then ignore the rest of `ready`.
+        """
         if ready.snapshot is not None:
             replica.expect_snapshot()
             self._on_snapshot(replica, ready)
@@ -327,6 +348,7 @@ class Engine:
         if targets := ready.snapshot_targets:
             replica.announced.note([to for to, _index in targets], replica.ticks)
         self._add_to_outbox(replica.shard, ready.messages)
+        # Some messages, such as votes, must be held back until the log has been fsynced.
         if after := ready.messages_after_persist:
             record = ready.number if ready.log_record else 0
             self._add_to_outbox(
@@ -335,8 +357,9 @@ class Engine:
         return True
 
     def _records_durable(self, promises: list[tuple[Replica, int]]) -> None:
-        """Tell the Raft groups that their log records are durable, and apply the entries that this
-        commits."""
+        """After an fsync of the Raft log, tell each replica that its write is on disk, so that it
+        can go on to commit and apply entries. `promises` lists the writes as (replica, write number
+        from raft-rs)."""
         for replica, number in promises:
             self._drain(replica, number)
         self._send_outbox()
@@ -345,7 +368,8 @@ class Engine:
     # --- the log ------------------------------------------------------------------------------
 
     def with_log(self, change: Callable[[LogStore], None]) -> None:
-        """Add a change to the next commit of the log; see `LogWriter.change`."""
+        """Modify the Raft log, for example to truncate it, by calling `change(log)` as soon as the
+        log is not in use. The modification becomes durable with the next fsync."""
         self.writer.change(change)
 
     async def log_job(self, job: Callable[[LogStore], Any]) -> None:
@@ -354,14 +378,17 @@ class Engine:
         await self.writer.run(job)
 
     async def settled(self) -> None:
-        """Wait until no group has work and the log writer is idle."""
+        """Wait until no replica has pending Raft work, and all pending log writes are on disk."""
         while not self.is_failed and (self._queue or not self.writer.is_idle):
             await self.writer.next_idle()
 
     def fail(self, error: BaseException) -> None:
-        """Handle a storage error, normally by refusing all requests from now on (P10). If the disk
-        is only full, existing data stays readable. If one replica's database is corrupt, only that
-        replica stops."""
+        """Handle a storage error by stopping the replicas that it affects.
+
+        - If one replica's database is corrupt, only that replica stops.
+        - If the disk is full, all replicas refuse writes, but their data stays readable.
+        - After any other error, all replicas stop (rule P10 in `docs/internals/rules.md`).
+        """
         if self.is_failed:
             return
         if isinstance(error, StorageCorrupt) and error.path != self.log.path:
@@ -378,16 +405,17 @@ class Engine:
         self._on_failure(error)
 
     def close(self) -> None:
-        """Stop the thread that writes the Raft log, after its current work. If possible, write the
-        replicas' changes to their databases first."""
+        """Stop the thread that writes the Raft log, once it has finished its current work. Callers
+        should first flush the replicas' in-memory changes to their databases, if they can."""
         self.writer.close()
 
 
 class LogWriter:
-    """Writes the Raft records of all replicas to the log in batches, with one fsync for each batch.
+    """Writes the new Raft entries and state of all of a node's replicas to their shared log. Writes
+    are batched, so that many share one fsync.
 
-    After each fsync, `on_durable` receives the replica and the sequence number of every record in
-    the batch. `on_failure` is called when the log cannot be written.
+    After each fsync, `on_durable` is called with a (replica, write number) pair for each write in
+    the batch. `on_failure` is called if the log cannot be written.
     """
 
     def __init__(
@@ -414,14 +442,15 @@ class LogWriter:
         self._on_failure = on_failure
         self._gathered: list[ShardRecord] = []
         self._promises: list[tuple[Replica, int]] = []
-        """Whom to notify when the next batch of log writes is durable: each record's replica, and
-        the sequence number that raft-rs gave the record."""
+        """The replicas to notify once the next batch of Raft log writes has been fsynced. Each is
+        paired with the number by which raft-rs identifies its write."""
         self._has_changes = False
-        """Whether the log has an uncommitted change other than new Raft records, such as a
-        truncation."""
+        """Whether the Raft log has a maintenance change, such as a truncation, that still has to be
+        saved to disk."""
         self._jobs: list[tuple[Callable[[], Any], Callable[[BaseException | None], None]]] = []
         self._is_busy = False
-        """Whether a commit is being synced or a job runs. Nothing else may use the log then."""
+        """Whether the worker thread is using the Raft log, for an fsync or a maintenance job.
+        Nothing else may touch the log meanwhile."""
         self._is_syncing = False
         self._is_checkpoint_due = False
         self._is_closed = False
@@ -438,13 +467,14 @@ class LogWriter:
     # --- batches ------------------------------------------------------------------------------
 
     def gather(self, replica: Replica, number: int, record: bytes) -> None:
-        """Add a replica's Raft record to the next batch of log writes. `number` is its sequence
-        number from raft-rs, which is reported back once the record is durable."""
+        """Add a replica's write to the next batch for the Raft log. `record` holds its encoded new
+        entries and Raft state. `number` is the id that raft-rs gave the write, and is passed to
+        `on_durable` after the fsync."""
         self._gathered.append((replica.shard, record))
         self._promises.append((replica, number))
 
     def forget(self, replica: Replica) -> None:
-        """Discard a removed replica's records from the batch that has not been written yet."""
+        """Discard a replica's queued Raft log writes, because the replica is being removed."""
         self._gathered = [
             (shard, record) for shard, record in self._gathered if shard != replica.shard
         ]
@@ -453,8 +483,8 @@ class LogWriter:
         ]
 
     def commit(self) -> None:
-        """Schedule the collected Raft records to be written and fsynced. If an fsync or a job is
-        using the log, they are written after it."""
+        """Schedule all queued Raft log writes to be written and fsynced, without waiting for them.
+        If the log is in use, they are written when it becomes free."""
         if self._is_busy or self.failure is not None or self._is_closed:
             return
         # A job needs the log without an open transaction, so earlier changes are committed first.
@@ -474,8 +504,9 @@ class LogWriter:
             self._loop.call_soon(self._close_batch)
 
     def _close_batch(self) -> None:
-        """Write the batch once records have stopped arriving or it is `GATHER_S` old. Otherwise
-        check again in the next event loop iteration."""
+        """Decide whether the current batch of Raft log writes is complete, and write it to disk if
+        so. It is complete when writes have stopped arriving, or after `GATHER_S` seconds. Until
+        then, this method reschedules itself."""
         records = len(self._gathered)
         self._quiet_turns = 0 if records > self._records_seen else self._quiet_turns + 1
         self._records_seen = records
@@ -511,8 +542,8 @@ class LogWriter:
             self._synced(promises, error)
 
     def _synced(self, promises: list[tuple[Replica, int]], error: BaseException | None) -> None:
-        """Handle the end of an fsync. The next commit starts before the replicas are notified, to
-        keep the disk busy."""
+        """Handle the completion of an fsync of the Raft log. On success, notify the replicas whose
+        writes it covered (`promises`). Otherwise report the failure."""
         if not self._is_syncing:
             return  # `close` has already reported an unknown outcome to the log.
         self.disk.end(self._loop.time())
@@ -526,6 +557,7 @@ class LogWriter:
             # Before other jobs: under load there is always one, and the WAL would keep growing.
             self._is_checkpoint_due = True
             self._jobs.insert(0, (self._log.checkpoint, self._checkpointed))
+        # Start the next commit before notifying the replicas, to keep the disk busy.
         self.commit()
         self._on_durable(promises)
 
@@ -534,8 +566,9 @@ class LogWriter:
         self.checkpoints += error is None
 
     async def next_batch(self, timeout_s: float) -> None:
-        """Wait at most `timeout_s` until other requests start a batch of log writes. A command
-        proposed right afterwards shares that batch's fsync. Each batch wakes one caller."""
+        """Wait until another request starts a batch of Raft log writes, or until `timeout_s` has
+        passed. Call this before a write that is not urgent, so that it shares an fsync instead of
+        needing its own. Each batch wakes only one waiting caller."""
         opened: asyncio.Future[None] = self._loop.create_future()
         self._joining.append(opened)
         with suppress(TimeoutError):
@@ -553,8 +586,8 @@ class LogWriter:
     # --- other changes, and jobs --------------------------------------------------------------
 
     def change(self, change: Callable[[LogStore], None]) -> None:
-        """Call `change` on the log, for example to truncate it, as soon as no fsync or job is using
-        the log. The change becomes durable with the next commit."""
+        """Modify the Raft log, for example to truncate it, by calling `change(log)` as soon as the
+        log is not in use. The modification becomes durable with the next fsync."""
         if self.failure is not None:
             return
         if self._is_busy:
@@ -571,7 +604,8 @@ class LogWriter:
         self.commit()
 
     async def run(self, job: Callable[[LogStore], Any]) -> None:
-        """Run a job on the log in the worker, between two commits. Raises the job's error."""
+        """Run `job(log)` in the worker thread with exclusive use of the Raft log, and wait for it
+        to finish. Any exception from the job is raised here."""
         if self.failure is not None:
             return
         finished: asyncio.Future[None] = self._loop.create_future()
@@ -607,7 +641,8 @@ class LogWriter:
         await self._idle.wait()
 
     def stop(self, error: BaseException) -> None:
-        """Write nothing from now on. Waiting jobs end with `error`."""
+        """Permanently stop writing the Raft log because of `error`. Maintenance jobs that are still
+        queued fail with that error."""
         self.failure = error
         jobs, self._jobs = self._jobs, []
         for _, done in jobs:

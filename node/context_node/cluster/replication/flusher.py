@@ -1,11 +1,13 @@
-"""Writes a replica's in-memory changes to its database (a *flush*), and tracks up to which log
-entry they are written and fsynced.
+"""Writes a replica's in-memory changes to its database.
 
-    await replica.flusher.stored()    # before a read of the database that needs all changes
+Applying a Raft log entry changes only memory. The changes are written to SQLite later, many at a
+time, which is called a *flush*. The `maintenance` package normally decides when. Code that queries
+the database can force a flush first:
 
-Apart from such reads, `maintenance` decides when to flush and checkpoint.
+    await replica.flusher.stored()
 
-Invariant: `machine.changes` contains exactly the changes of the entries after `stored_index`.
+Invariant: the buffer `machine.changes` holds the changes of exactly those entries that have been
+applied but not flushed.
 """
 
 import asyncio
@@ -20,14 +22,14 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageCorrupt, StorageError
 
 FLUSH_PREPARATIONS = 3
-"""New messages are compressed in the background before they are written to the database, and more
-may arrive in that time. After this many passes, the rest are compressed during the write, which
-blocks the event loop."""
+"""How many times to compress a replica's new messages in the background before writing them to its
+database. Several passes are needed because more messages may arrive during each. Any left after the
+last pass are compressed during the write itself."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
-"""Before messages are written to the database, they are compressed at `SLICE_BYTES` per event loop
-iteration. Only a message above `THREAD_ABOVE_BYTES` is compressed in a thread, because for smaller
-ones a thread costs more than it saves."""
+"""Limits that keep the compression of new messages from blocking the event loop. It yields to other
+tasks after every `SLICE_BYTES`, and a message larger than `THREAD_ABOVE_BYTES` is compressed in a
+thread. For smaller messages, a thread costs more than it saves."""
 
 
 class Source(Protocol):
@@ -40,9 +42,11 @@ class Source(Protocol):
 
 
 class Flusher:
-    """Writes a replica's in-memory changes to its database, which must be up to date when this
-    object is created. `on_storage_error` is called if such a write fails while a request waits for
-    it."""
+    """Writes the changes that a replica has buffered in memory to its SQLite database.
+
+    Create it while the replica has no buffered changes. `on_storage_error` is called if a write
+    that a request is waiting for fails.
+    """
 
     def __init__(
         self,
@@ -52,22 +56,24 @@ class Flusher:
         on_storage_error: Callable[[StorageError], None],
     ) -> None:
         self.stored_index = source.applied_index
-        """The newest entry whose effects were written to the database, maybe without a sync."""
+        """The index of the newest Raft log entry whose effects have been written to the replica's
+        database. They may not have been fsynced yet."""
         self.stored_term = source.applied_term
         self.durable_index = source.applied_index
-        """The newest entry whose effects the database has synced. The log may be truncated up to
-        here (P7)."""
+        """The index of the newest Raft log entry whose effects have been fsynced in the replica's
+        database. The log may be truncated only up to this index (rule P7 in
+        `docs/internals/rules.md`)."""
         self.durable_term = source.applied_term
         self.members_index = source.applied_index
-        """Log index of the newest change to the shard's set of replicas. The database is fsynced up
-        to here soon. Otherwise, after a crash, the replica might not know that the change was
-        committed, and use the old set."""
+        """The index of the newest applied Raft log entry that changed the shard's set of replicas.
+        It is tracked so that the database can be fsynced soon after such a change. Otherwise a
+        crash could leave the replica using the old set."""
         self.lock = asyncio.Lock()
-        """Held while a worker checkpoints, vacuums or hashes the database. No flush may run
-        then."""
+        """Gives exclusive use of the replica's database. A background job, such as a checkpoint or
+        a vacuum, holds it so that nothing else writes to the database meanwhile."""
         self.dirty_since: float | None = None
-        """Since when the replica has had changes that are not written to its database, in the event
-        loop's time; None if it has none."""
+        """The event loop time of the replica's oldest change that has not been written to its
+        database yet, or None if there is no such change."""
         self._machine = machine
         self._store = store
         self._source = source
@@ -75,11 +81,13 @@ class Flusher:
 
     @property
     def has_changes(self) -> bool:
-        """Whether the database lacks effects of applied entries."""
+        """Whether the replica has applied Raft log entries whose effects are not in its database
+        yet."""
         return self.stored_index < self._source.applied_index
 
     def note_changes(self, now: float) -> None:
-        """Record that the replica has unflushed changes. `now` is the event loop's time."""
+        """Record that the replica has in-memory changes that still have to be written to its
+        database. `now` is the current event loop time."""
         if self.dirty_since is None:
             self.dirty_since = now
 
@@ -88,20 +96,22 @@ class Flusher:
         self.members_index = index
 
     def note_durable(self, index: int, term: int) -> None:
-        """Record that the database has fsynced everything up to entry `index` of `term`."""
+        """Record that the replica's database has been fsynced up to the Raft log entry with this
+        index and term."""
         self.durable_index, self.durable_term = index, term
 
     async def stored(self) -> None:
         """Write all of the replica's in-memory changes to its database, so that a following query
-        sees them. Waits for any job that is using the database. Raises `Unavailable`."""
+        sees them. If a background job is using the database, wait for it first. Raises
+        `Unavailable` if the replica has stopped or the write fails."""
         if self._source.failure is None and not self.has_changes:
             return
         async with self.lock:
             await self.store_all()
 
     async def store_all(self) -> None:
-        """Write all applied changes to the database. The caller must hold `lock`. Raises
-        `Unavailable`."""
+        """Write all of the replica's in-memory changes to its database. The caller must hold
+        `self.lock`. Raises `Unavailable` if the replica has stopped or the write fails."""
         await self.prepare()
         if self._source.failure is not None:
             raise Unavailable(self._source.failure)
@@ -117,8 +127,12 @@ class Flusher:
             ) from error
 
     async def prepare(self, after_slice: Callable[[], object] = lambda: None) -> None:
-        """Compress and index pending messages in small steps, so that a large flush blocks the
-        event loop only briefly. The caller must hold `lock`."""
+        """Compress and index new messages ahead of writing them to the database, so that the write
+        itself blocks the event loop only briefly.
+
+        The work is done in small slices, and `after_slice` is called between them. The caller must
+        hold `self.lock`.
+        """
         for _ in range(FLUSH_PREPARATIONS):
             if not (steps := self.steps()):
                 return
@@ -134,8 +148,9 @@ class Flusher:
                     await asyncio.sleep(0)
 
     def steps(self) -> list[Step]:
-        """Return the jobs that compress and index new messages before they are written to the
-        database; empty if there is too little work to be worth doing ahead."""
+        """Return the work of compressing and indexing the replica's unsaved messages, split into
+        (size in bytes, function) steps. Running them in advance shortens the next database write.
+        The list is empty if there is too little work to bother."""
         return self._store.prepared.steps_for(self._machine.changes)
 
     def flush(self) -> None:

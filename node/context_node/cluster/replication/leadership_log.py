@@ -13,12 +13,12 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.raft import Role
 
 NAMED_MAX = 8
-"""Maximum number of shards that one log line names. A node may lose a thousand leaderships at
-once."""
+"""The maximum number of shards listed in a log message about lost leadership. A node may stop
+leading a thousand shards at once."""
 
 
 class Loss(StrEnum):
-    """Why this node no longer leads a group."""
+    """The reason why this node stopped being a shard's leader."""
 
     HANDED_OVER = "handed_over"
     REPLACED = "replaced"
@@ -45,16 +45,17 @@ _MESSAGES = {
 
 @dataclass(slots=True)
 class _Tenure:
-    """One period in which this node leads a shard, beginning in the Raft term `term`. `asked` maps
-    each replica that was asked to take over to the tick at which it was asked."""
+    """One period during which this node leads a shard. It is kept in order to tell later whether
+    the leadership ended on purpose."""
 
     term: int
+    # The replicas that were asked to take over, each with the Raft tick at which it was asked.
     asked: dict[int, int] = field(default_factory=dict)
 
 
 class Leaderships:
-    """Counts the leaderships that this node has gained and lost, and collects the losses for
-    logging."""
+    """Counts how often this node has become, and stopped being, a shard's leader. It also logs why
+    each leadership ended."""
 
     def __init__(self) -> None:
         self.gained = 0
@@ -96,7 +97,7 @@ class Leaderships:
         return Loss.HANDED_OVER if is_on_purpose else Loss.REPLACED
 
     def forget(self, replica: Replica) -> None:
-        """Stop tracking a replica that was removed from the engine."""
+        """Stop tracking the leadership of a replica that is being removed from this node."""
         self._led.pop(replica.shard, None)
 
     def log_losses(self, logger: logging.Logger) -> None:

@@ -1,4 +1,5 @@
-"""Reads the messages that a replica has itself: in its database, or still in memory."""
+"""Reads a context's messages from the local replica, as opposed to the Postgres archive. Most are
+in the replica's database, but the newest may still be only in memory."""
 
 from collections.abc import Iterator, Mapping
 
@@ -8,12 +9,14 @@ from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.context import SEQ_MASK, BodyRow, Context
 
 ROWS_PER_QUERY = 8
-"""Maximum number of messages read by one database query. Each may be a MiB, and is decompressed on
-the event loop."""
+"""The maximum number of messages read by one database query. It is low because a message can be as
+large as a MiB, and decompressing it blocks the event loop."""
 
 
 SMALL_QUERY_BYTES = 64 << 10
-"""If a query returns fewer bytes than this, the next query asks for more messages."""
+"""A chat's history is read from the database in pages, starting with a single message. As long as a
+page is smaller than this many bytes, the next one asks for more messages, up to
+`ROWS_PER_QUERY`."""
 
 
 def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:
@@ -34,8 +37,9 @@ def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Itera
 def hot_history(
     replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
 ) -> Iterator[BodyRow]:
-    """Yield (seq, body) of the messages in [first, last], from the database and from memory. They
-    must all still be on this replica, not only in the archive."""
+    """Yield (seq, encoded message) for a context's messages from seq `first` to `last`, inclusive.
+    This reads only the local replica, so the range must not include messages that are now only in
+    the Postgres archive."""
     tail_from = context.tail_from
     fresh = [
         (seq, context.tail[seq - tail_from][1]) for seq in range(max(first, tail_from), last + 1)
@@ -63,8 +67,11 @@ def patched_rows(
     last: int = SEQ_MASK,
     after_revision: int = 0,
 ) -> Mapping[int, PatchedRow]:
-    """Return, by seq, the later edits to the metadata of the messages in [first, last]. Edits with
-    a revision number up to `after_revision` are left out."""
+    """Return the metadata edits made to the messages from seq `first` to `last`, keyed by seq.
+
+    A message's metadata can be edited after it was stored, and each edit gets a rising revision
+    number. Pass `after_revision` to get only the edits newer than that.
+    """
     stored = replica.store.patched_rows(context.ordinal, first, last, after_revision)
     pending = replica.machine.changes.patched.get(context.ordinal, {})
     return stored | {

@@ -1,19 +1,15 @@
-"""Tracks a replica's unfinished work: writes, reads, and Raft messages that may not be sent yet.
+"""Tracks the requests and Raft messages that are waiting on a replica.
 
-A write waits until its log index is applied. It gets a result only if the entry there has the term
-in which it was proposed (P4, P13). When a leader steps down, its writes keep waiting for a while,
-because the next leader commits most of them.
+- `Proposals` holds writes until their log entries are applied. If the leader steps down, they
+  keep waiting for a while, because the next leader usually commits them.
+- `PendingReads` holds reads until the replica has applied every write that was acknowledged
+  before the read began. It asks the leader how far that is, with Raft's ReadIndex request.
+- `HeldMessages` holds Raft messages that may be sent only after an fsync.
+- `SnapshotAnnouncements` repeats a leader's offer of a snapshot until the follower fetches it.
 
-A read is linearizable: it waits until this replica has applied everything that was acknowledged
-before the read (H5). For that, the replica asks the leader for its commit index (ReadIndex), once
-for all reads of an event loop iteration. A lost request is repeated, and a read that waits too long
-is refused.
-
-Some Raft messages wait for an fsync. An offer of a snapshot is repeated until the follower fetches
-it.
-
-Invariant: every waiting request gets a result or an error. For a write, that may be
-`outcome_unknown`.
+Every waiting request eventually gets a result or an error. A write that may or may not have taken
+effect gets the error `outcome_unknown`. See rules P4 and P13 in `docs/internals/rules.md`, and
+promise H5 in `docs/promises.md`.
 """
 
 import asyncio
@@ -30,37 +26,39 @@ STEP_DOWN_WAIT_ELECTIONS = 3
 stepped down. That is normally enough for a new leader to be elected and commit it."""
 
 RETRY_TICKS = 10
-"""Ticks after which an unanswered ReadIndex request is repeated with a new id, because a new leader
-does not know the old request."""
+"""Before serving a read, a replica asks the leader for its commit index. It asks again if there is
+no answer after this many Raft ticks, since the leader may have changed."""
 
 WAIT_TICKS_MAX = 50
-"""Ticks after which a waiting read is refused."""
+"""How many Raft ticks a read may wait for its replica to be confirmed up to date. After that, it
+fails with `Unavailable`."""
 
 NO_LEADER = "This shard has no leader now; try again shortly."
 IS_BEHIND = "This node has not applied the shard's newest writes yet; try again shortly."
 
 SNAPSHOT_RETRY_TICKS = 50
-"""Ticks after which a snapshot is announced again to a member that has fetched no part of it. The
-announcement may be lost, and Raft itself would wait forever."""
+"""If a follower has not requested any of a snapshot for this many Raft ticks, the leader offers the
+snapshot again. The first offer may have been lost, and Raft itself would wait forever."""
 
 
 @dataclass(slots=True)
 class Proposal:
-    """A write that was proposed to Raft and waits for its result. `size` is its bytes in the log.
-    `since` is the tick at which this replica stopped being the leader, or None while it leads."""
+    """A write that has been proposed to Raft and is waiting to be committed and applied."""
 
     term: int
     command: Command
+    # The size of the log entry, in bytes.
     size: int
     result: "asyncio.Future[CommandResult]"
+    # The Raft tick at which this replica stopped being the leader, or None while it leads.
     since: int | None = None
 
 
 class Proposals:
-    """The writes that a replica has proposed and not yet applied, by log index. `queued_bytes` is
-    the size of those proposed since it last became the leader."""
+    """The writes that a replica has proposed to Raft but not yet applied, keyed by log index."""
 
     def __init__(self) -> None:
+        # The total size of the pending writes, not counting any from an earlier time as the leader.
         self.queued_bytes = 0
         self._waiting: dict[int, Proposal] = {}
         self._has_stepped_down = False
@@ -77,21 +75,25 @@ class Proposals:
         self.queued_bytes += proposal.size
 
     def at(self, index: int) -> Proposal | None:
-        """Return the write that waits for this log entry, if any. It stays registered until `done`,
-        so that it still gets an error if applying the entry raises."""
+        """Return the pending write that was proposed at this Raft log index, or None. The write is
+        not removed, so that it can still be failed if applying its entry raises an exception."""
         return self._waiting.get(index)
 
     def done(self, index: int, proposal: Proposal) -> None:
-        """Remove a write whose log index has been applied. If it has no result yet, another
-        leader's entry took its place, and it fails with `outcome_unknown` (P13)."""
+        """Stop tracking a write, now that the Raft log entry at its `index` has been applied.
+
+        If the write has no result by now, another leader's entry took its place. It then fails with
+        `outcome_unknown` (rule P13 in `docs/internals/rules.md`).
+        """
         _give_up(proposal)
         del self._waiting[index]
         if proposal.since is None:
             self.queued_bytes -= proposal.size
 
     def note_step_down(self, tick: int) -> None:
-        """Start the timeout of the pending writes, because this leader has stepped down. The next
-        leader may still commit them."""
+        """Record that this replica has stopped being the leader, which starts a timeout for its
+        pending writes. They are not failed at once, because the next leader may still commit
+        them."""
         for proposal in self._waiting.values():
             if proposal.since is None:
                 proposal.since = tick
@@ -122,7 +124,7 @@ class Proposals:
 
 
 def outcome_unknown() -> OutcomeUnknown:
-    """The error of a write that may still take effect, or may already have done so."""
+    """Build the error that tells a client that its write may or may not have been stored."""
     return OutcomeUnknown(
         "The write may have been stored; retry with the same Idempotency-Key to find out."
     )
@@ -138,8 +140,11 @@ class Reader:
 
 
 class PendingReads:
-    """Linearizable reads in progress. Each waits until a ReadIndex request is sent, then for the
-    response, and then until that index is applied here."""
+    """Holds reads until the replica is up to date, so that they never see stale data.
+
+    The replica asks the leader for its commit index (Raft's ReadIndex request), and resumes the
+    reads once it has applied its log up to that index.
+    """
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -154,18 +159,25 @@ class PendingReads:
 
     @property
     def has_unasked(self) -> bool:
-        """Whether some reads still need a ReadIndex request to be sent."""
+        """Whether there are waiting reads for which the replica has not yet asked the leader for
+        its commit index."""
         return bool(self._unasked)
 
     def add(self, future: "asyncio.Future[None]", tick: int) -> None:
-        """Queue a read for the next ReadIndex request."""
+        """Register a read that must wait until the replica is up to date. `future` is resolved when
+        the read may proceed. `tick` is the current Raft tick, from which its timeout counts."""
         self._unasked.append(Reader(future, tick))
 
     def ask(self, boot: bytes, tick: int) -> None:
-        """Send one ReadIndex request for all new reads. Its id is never reused, because a late
-        response to an earlier request would let these reads see stale data."""
+        """Ask the leader for its commit index, which tells newly arrived reads how far this replica
+        must catch up. One request serves all of them.
+
+        `boot` is unique to this start of the node, and becomes part of the request's id.
+        """
         if not self._unasked:
             return
+        # Never reuse an id: a late response to an earlier request would let these reads see stale
+        # data.
         self._count += 1
         context = b"%s%x.%d" % (boot, self._group.replica_id, self._count)
         if self._group.read_index(context):
@@ -174,15 +186,17 @@ class PendingReads:
         # Otherwise there is no leader to ask. The next tick tries again.
 
     def serve(self, states: Sequence[ReadState], applied: int) -> None:
-        """Handle the leader's responses to ReadIndex requests, each of which names a log index that
-        some reads must wait for. Reads whose index is at most `applied` resume at once."""
+        """Handle the leader's replies to Raft ReadIndex requests. Each reply in `states` gives the
+        log index that this replica must apply before certain waiting reads may proceed. Reads
+        resume at once if `applied`, the replica's current index, is already high enough."""
         for index, context in states:
             for reader in self._asked.pop(context, (0, []))[1]:
                 self._ahead.append((index, reader))
         self.release(applied)
 
     def release(self, applied: int) -> None:
-        """Resume the reads whose read index is at most `applied`."""
+        """Resume the waiting reads that can be served now that the replica has applied its Raft log
+        up to index `applied`."""
         if not self._ahead:
             return
         waiting = []
@@ -194,9 +208,12 @@ class PendingReads:
         self._ahead = waiting
 
     def tick(self, tick: int, *, is_applying: bool) -> None:
-        """Repeat unanswered ReadIndex requests, and refuse reads that have waited too long.
-        `is_applying` means that the replica is working through committed entries; reads that wait
-        only for that work do not time out."""
+        """Handle the timeouts of waiting reads: repeat requests that the leader has not answered,
+        and fail reads that have waited too long.
+
+        Pass `is_applying=True` while the replica is working through a backlog of committed entries.
+        Reads that are only waiting for that backlog then do not time out.
+        """
         if not self:
             return
         for context, (asked, readers) in list(self._asked.items()):
@@ -219,8 +236,9 @@ class PendingReads:
 
 
 class HeldMessages:
-    """Holds back Raft messages, such as votes, until the log writes that they depend on are durable
-    (P1, P2). Log writes are identified by their sequence numbers from raft-rs."""
+    """Holds back outgoing Raft messages until the log writes that they depend on have been fsynced.
+    For example, a vote must be on disk before it is sent. See rules P1 and P2 in
+    `docs/internals/rules.md`."""
 
     def __init__(self) -> None:
         self._newest_record = 0
@@ -230,16 +248,23 @@ class HeldMessages:
         return bool(self._held)
 
     def note_record(self, number: int) -> None:
-        """Remember the sequence number of the replica's newest log write, which later Raft messages
-        may have to wait for."""
+        """Record that the replica has queued a write to its Raft log, so that later outgoing
+        messages can wait for its fsync. `number` is the sequence number that raft-rs gave the
+        write."""
         self._newest_record = number
 
     def hold(
         self, messages: list[OutgoingMessage], record: int, persisted: int
     ) -> list[OutgoingMessage]:
-        """Hold back Raft `messages` until the log write with the number `record` is durable; 0
-        means the newest write so far. `persisted` is the number of the newest durable write.
-        Returns the messages if they can be sent at once, and otherwise an empty list."""
+        """Hold back outgoing Raft messages until the log write that they depend on has been
+        fsynced. If it already has been, return the messages for sending. Otherwise return an empty
+        list.
+
+        Args:
+            messages: The messages to send.
+            record: The sequence number of the log write to wait for, or 0 for the latest one.
+            persisted: The sequence number of the newest log write that has been fsynced.
+        """
         number = record or self._newest_record
         if number <= persisted:
             return messages
@@ -247,8 +272,8 @@ class HeldMessages:
         return []
 
     def release(self, persisted: int) -> list[OutgoingMessage]:
-        """Return the messages that may be sent now that the log records up to `persisted` are
-        durable."""
+        """Remove and return the Raft messages that were waiting for an fsync and can now be sent.
+        `persisted` is the sequence number of the newest log write that has been fsynced."""
         released: list[OutgoingMessage] = []
         while self._held and self._held[0][0] <= persisted:
             released += self._held.pop(0)[1]
@@ -272,8 +297,9 @@ class SnapshotAnnouncements:
             self._ticks[member] = tick
 
     def note_request(self, tick: int) -> None:
-        """Give the followers more time to fetch their snapshot, because one of them has requested a
-        chunk. The request does not say which, so all their timeouts restart."""
+        """Record that a follower is actively downloading a Raft snapshot, so that the leader does
+        not time out and offer the snapshot again."""
+        # A request for a chunk does not say which follower sent it, so restart the timeouts of all.
         self.note(tuple(self._ticks), tick)
 
     def retry(self, tick: int) -> bool:
@@ -306,9 +332,12 @@ def _is_in_time(reader: Reader, tick: int, reason: str) -> bool:
 
 
 class ApplyPace:
-    """Inserts a pause after each expensive log entry, such as one that reads a whole window, so
-    that a series of them cannot monopolize the event loop or the memory (S1). During a pause, only
-    small appends to other shards are applied."""
+    """Makes a node's replicas pause briefly after applying an expensive Raft log entry, such as one
+    that reads a whole window.
+
+    Without pauses, a series of such entries could monopolize the event loop or exhaust the memory
+    (promise S1 in `docs/promises.md`). Other shards may still apply small appends during a pause.
+    """
 
     PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
     """Seconds for which a node stops applying log entries after an expensive one, so that waiting
@@ -316,11 +345,12 @@ class ApplyPace:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
-        """The shard whose expensive log entry has made the node pause applying entries; None if
-        there is no pause."""
+        """After applying an expensive Raft log entry, a node briefly stops applying others so that
+        requests can run. This is the shard that caused the current pause, or None if there is no
+        pause."""
         self.on_pause: Callable[[], None] = lambda: None
-        """A callback that frees memory at the end of the pause that follows each expensive log
-        entry."""
+        """A callback that frees memory. After applying an expensive Raft log entry, a node pauses
+        briefly, and calls this when the pause ends."""
         self.copying = asyncio.Lock()
         """Held while a thread works on a copy of a large context. Each copy takes much memory, so a
         node makes only one at a time."""

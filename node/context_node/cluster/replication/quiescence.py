@@ -1,15 +1,14 @@
-"""Idle groups quiesce: they get no ticks and send no heartbeats, so that idle shards cost nothing.
+"""Lets idle Raft groups sleep (*quiesce*), so that idle shards use no CPU time or network traffic.
 
-A leader quiesces at the first tick at which all members have all entries. It announces this to the
-members, which learn the commit index from it. A member with the same term, leader and log quiesces
-too; any other reports back, and the leader wakes. A proposal, a read, a change of members or any
-message except a late heartbeat response wakes a replica.
+Once every replica has every log entry, the leader stops sending heartbeats and tells its followers
+so. A follower whose term, leader and log match then stops its election timer. Any other follower
+objects, and the leader carries on. A write, a read or new Raft traffic wakes the group again.
 
-While a group is quiesced, its members watch the leader's node, which sends each of their nodes one
-heartbeat for all groups. If a node is silent for an election timeout, or its connection breaks, the
-groups that it led wake.
+Sleeping followers must still notice a dead leader. So the leader's node sends them one heartbeat
+that covers all of its sleeping groups. If that stops for an election timeout, or the connection
+breaks, those groups wake up and hold elections.
 
-Invariant: safety never depends on this. A replica that quiesces by mistake only reacts late.
+Raft's safety never depends on any of this. A replica that sleeps by mistake only reacts late.
 """
 
 from collections.abc import Iterable, Sequence
@@ -43,7 +42,8 @@ def quiesce_notice(replica: Replica) -> QuiesceNotice | None:
 
 
 def _is_settled(status: Status) -> bool:
-    """Whether every member has all entries and no operation is pending."""
+    """Return whether a leader's Raft `status` shows nothing left to do: every replica has every log
+    entry, and no read, snapshot, membership change or leader transfer is pending."""
     if (
         status.joint
         or status.transferee
@@ -87,19 +87,20 @@ class Watch:
         return self._ticks - self._heard.pop(node, self._ticks)
 
     def tick(self) -> list[int]:
-        """Advance by one tick. Returns the nodes that are silent."""
+        """Advance the clock by one Raft tick, and return the nodes from which no message has
+        arrived for at least `silence_ticks` ticks."""
         self._ticks += 1
         return [node for node, at in self._heard.items() if self._ticks - at >= self._silence_ticks]
 
 
 def watchers(replicas: Iterable[Replica]) -> list[int]:
-    """Return the nodes that have replicas of the idle shards that this node leads. Idle shards send
-    no Raft heartbeats, so these nodes need a separate sign of life."""
+    """Return the nodes to which this node must send "I am alive" messages. These are the nodes with
+    replicas of the idle shards that it leads, since idle shards send no Raft heartbeats."""
     led = (replica for replica in replicas if replica.is_quiesced and replica.leads)
     return sorted({host_node(member) for replica in led for member in replica.members.members})
 
 
 def led_by(replicas: Iterable[Replica], node: int) -> Sequence[Replica]:
-    """The working replicas whose leader is on that node."""
+    """Return those of `replicas` whose shard is led by `node`, leaving out any that have failed."""
     working = (one for one in replicas if one.failure is None and not one.group.poisoned)
     return [replica for replica in working if host_node(replica.group.leader_id) == node]

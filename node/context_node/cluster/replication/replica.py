@@ -1,8 +1,10 @@
 """One replica of one shard: its Raft group, its state machine, its database, and its pending
 requests.
 
-Committed entries are applied in order. The data that a command needs is loaded first, and the
-result follows last (P4). The engine drives the replica, and its `Flusher` stores the changes.
+The replica applies committed log entries in order. For each, it reads what it needs from the
+database, updates its in-memory state, and only then answers the waiting request (rule P4 in
+`docs/internals/rules.md`). `engine.py` drives the replica, and `flusher.py` writes its changes to
+the database.
 """
 
 import asyncio
@@ -110,31 +112,35 @@ DEFER_S = 0.002
 because its database was busy."""
 
 LOADED_BYTES_MAX = 1 << 20
-"""Bytes of stored messages that a replica may read while applying entries before it pauses for
-other work."""
+"""Applying Raft log entries may require reading stored messages, which blocks the event loop. After
+reading this many bytes, a replica pauses so that other tasks can run."""
 
 APPENDED_MAX = 400
-"""Number of messages that a replica may append before it pauses for other work. Each takes about 50
-µs."""
+"""After appending this many messages in one go, a replica pauses so that it does not block the
+event loop. Each message takes about 50 µs."""
 
 BATCH_ENTRIES, BATCH_ENTRY_BYTES = 32, 16 << 10
-"""A follower collects appends smaller than `BATCH_ENTRY_BYTES`, and applies them together at its
-next tick or once it has `BATCH_ENTRIES` of them."""
+"""To save CPU time, a follower applies small appends in batches. An append is small if its log
+entry is under `BATCH_ENTRY_BYTES`. A batch is applied once it has `BATCH_ENTRIES` entries, or at
+the next Raft tick."""
 
 SCANNED_AT_ONCE = 200
-"""Number of contexts that a scan yields before other tasks run."""
+"""The batch size for iterating over all contexts of a shard. Other tasks get to run between
+batches."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaOptions:
-    """Options that all replicas of a node share. Times are in ticks."""
+    """Options that all replicas of a node share. Durations are in ticks of Raft's timer."""
 
     queued_bytes_max: int = 8 << 20
-    """Maximum size of the pending writes of one shard."""
+    """The maximum total size, in bytes, of one shard's writes that are waiting for Raft. Further
+    writes are refused."""
     revision: int = NEWEST
     """The newest version of log commands that this node's release supports."""
     election_ticks: int = 10
-    """Ticks without a leader after which a member starts an election."""
+    """The Raft election timeout: how many ticks a follower waits without hearing from a leader
+    before it starts an election."""
     heartbeat_ticks: int = 2
     disk_reserve_bytes: int = 0
     """Free disk space below which new data is refused; 0 for no reserve."""
@@ -176,7 +182,8 @@ class Replica:
         self.machine = machine
         self.store = store
         self.applied_index = applied.index
-        """The newest entry that the state machine has applied. Its effects are in memory."""
+        """The index of the newest Raft log entry that this replica has applied. Its effects are in
+        memory, but may not be in the database yet."""
         self.applied_term = applied.term
         self._take_members(applied.conf_state)
         self.flusher = Flusher(machine, store, self, on_storage_error)
@@ -198,34 +205,40 @@ class Replica:
         self.level = level
         self.election_ticks = options.election_ticks
         self.followed: dict[str, list[Any]] = {}
-        """The subscriptions of this node's open streams, by context id."""
+        """The clients that are streaming live updates from this replica, as a list of subscriptions
+        for each context id."""
         self.used: dict[str, None] = {}
-        """The ids of the contexts that were used since `ContextCache` last checked."""
+        """The ids of recently used contexts, as an ordered set. The node's LRU cache of contexts
+        periodically reads and clears it."""
         self._loop = loop
         self._pace = pace
         self._loaded_bytes = 0
         """Bytes of messages read from the database while applying the current batch of log entries.
         Above a limit, the replica pauses for other work."""
         self._appended = 0
-        """Number of messages appended in the current call of `apply`."""
+        """The number of messages appended while applying the current batch of Raft log entries.
+        Above a limit, the replica pauses so that other tasks can run."""
         self._on_work = on_work
         self._on_event = on_event
         self._on_compared = on_compared
         self._proposals = Proposals()
         self.reads = PendingReads(group)
         self._compared: str | None = None
-        """If the log entry just applied asks all replicas to hash and compare their state, the id
-        of that comparison; otherwise None."""
+        """The id of a consistency check that this replica is about to take part in, or None. It is
+        set while applying the log entry that asks all replicas to hash their data, and cleared when
+        the hashing is started."""
         self.deferred: Sequence[CommittedEntry] = ()
         """Committed log entries that the replica has put off applying, for example because its
         database is busy or an earlier command is still running in a thread."""
         self.is_batch_due = False
-        """Whether a follower should now apply the small entries that it has been collecting."""
+        """A follower collects small committed appends in order to apply many at once. This flag
+        tells it to stop collecting and apply them now."""
         self._waiting: Command | None = None
-        """The next command to apply, if it had to be put off. It is kept so that each retry need
-        not decode it again."""
+        """The decoded command of the next Raft log entry, if applying that entry had to be
+        postponed. Keeping it saves decoding it again on each retry."""
         self._applying: asyncio.Task[tuple[Machine, CommandOutcome] | None] | None = None
-        """The task that applies a slow command to a copy of the state machine, in a thread."""
+        """The background task that is working on a Raft log entry too slow to apply on the event
+        loop, or None if there is none. Later entries wait for it."""
         self.ticks = 0
         """Number of Raft timer ticks so far. The replica measures its timeouts in them."""
         self.announced = SnapshotAnnouncements(group)
@@ -237,25 +250,25 @@ class Replica:
         """Whether the shard is idle and has stopped its Raft timers and heartbeats, to save CPU
         time."""
         self.awake_until = 0
-        """The Raft tick until which a leader keeps sending heartbeats even if its shard is idle,
-        because a follower still needs them."""
+        """The Raft tick before which this leader must not pause its heartbeats, even if the shard
+        is idle. It is set when a follower reports that it still needs heartbeats."""
 
     # --- requests -----------------------------------------------------------------------------
 
     def propose(self, command: Command) -> Awaitable[CommandResult]:
-        """Propose a command. Its result arrives once the entry is durable, committed and applied
-        (H3).
+        """Submit a write to Raft. Await the return value to get the write's result, once it has
+        been fsynced on a majority of replicas and applied (promise H3 in `docs/promises.md`).
 
-        Slow commands, with a long window or large instructions and tools, are proposed one at a
-        time on each node. If they queued in the log instead, they would block all later requests of
-        their shard.
-
-        Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
-        exceeds the current request's storage limit, and `Unavailable` if it does not fit on the
-        disk or this replica does not lead.
+        Raises:
+            Overloaded: Too many writes are pending.
+            StorageLimitExceeded: The write exceeds the caller's storage limit.
+            Unavailable: This replica is not the leader, or the write does not fit on the disk.
         """
         if isinstance(command, ContextWrite) and command.rules.compaction_revision > self.level():
             command = msgspec.structs.replace(command, rules=self.rules_in_force(command.rules))
+        # Slow commands, with a long window or large instructions and tools, are proposed one at a
+        # time on each node. If they queued in the log, they would block all later requests of their
+        # shard.
         if self._pace is not None and (
             has_large_preamble(command)
             or (isinstance(command, WindowCommand) and self._is_long(command))
@@ -306,8 +319,9 @@ class Replica:
         return result
 
     def _check_limits(self, command: Command, size_bytes: int) -> None:
-        """Raise an error unless a command of this encoded size fits on the disk, into the request's
-        storage limit and into the shard's queue."""
+        """Refuse a write, by raising an API error, if it would overfill the disk, the caller's
+        storage quota, or the shard's queue of pending writes. `size_bytes` is the command's encoded
+        size."""
         if not isinstance(command, MakesRoom):
             self.room.check(command, size_bytes)
         if (room := room_bytes()) is not None:
@@ -320,9 +334,12 @@ class Replica:
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
 
     def rules_in_force(self, rules: Rules) -> Rules:
-        """Return `rules` with the version of the compaction algorithm lowered to one that every
-        node supports, which matters during a rolling upgrade. Use this for new commands and for
-        reads. An entry already in the log is applied with the version that it names."""
+        """Adapt the `rules` for building windows so that every node in the cluster can follow them.
+
+        During a rolling upgrade, this node may have a newer version of the algorithm that shortens
+        windows than other nodes do. The returned rules then name the older version. Use this for
+        reads and new writes, but not for entries that are already in the Raft log.
+        """
         # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
         revision = max(OLDEST_REVISION, self.level())
         if rules.compaction_revision <= revision:
@@ -330,8 +347,8 @@ class Replica:
         return msgspec.structs.replace(rules, compaction_revision=revision)
 
     def plan(self, context: Context, rules: Rules) -> Plan:
-        """Return the compaction settings, such as the token budget and policy, that a write through
-        this node would now use for the context's window."""
+        """Return the effective settings for fitting a context's window, such as its token budget
+        and policy. These are the settings that a write to the context would use right now."""
         return self.machine.live_plan(context, self.rules_in_force(rules))
 
     def _not_leader(self) -> Unavailable:
@@ -348,12 +365,12 @@ class Replica:
         self.members = members
         self.is_only_voter = not members.joint and members.voters == (self.group.replica_id,)
         self.has_peers = members.members != {self.group.replica_id}
-        """Whether the group has other members. Also true for a new replica that does not know its
-        members yet."""
+        """Whether the shard has replicas on other nodes. This is also true for a new, empty replica
+        that has not received the Raft configuration yet."""
 
     async def read_barrier(self) -> None:
         """Wait until this replica has applied every write that was acknowledged before the call, so
-        that a following read is linearizable (H5)."""
+        that a following read is linearizable (promise H5 in `docs/promises.md`)."""
         if self.failure is not None:
             raise Unavailable(self.failure)
         # A leader that is the only voter has applied every write that it has acknowledged. Any
@@ -371,7 +388,8 @@ class Replica:
     # --- calls of the engine ------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Advance Raft, pending writes and waiting reads by one tick."""
+        """Advance this replica's timers by one Raft tick. This drives heartbeats and elections, and
+        the timeouts of waiting reads and writes."""
         self.ticks += 1
         self._proposals.tick(self.ticks, self.election_ticks)
         if self.failure is not None or self.is_installing:
@@ -384,8 +402,8 @@ class Replica:
             self._on_work(self)
 
     def note_snapshot(self) -> None:
-        """Record that a follower is still fetching the snapshot, so that it is not offered
-        again."""
+        """Record that a follower has just requested part of a Raft snapshot from this leader. This
+        restarts the timeout after which the leader would offer the snapshot again."""
         self.announced.note_request(self.ticks)
 
     def expect_snapshot(self) -> None:
@@ -399,7 +417,9 @@ class Replica:
             self._proposals.note_step_down(self.ticks)
 
     def apply(self, committed: Sequence[CommittedEntry], now: float) -> None:
-        """Apply committed entries in order and complete the writes that this replica proposed."""
+        """Apply committed Raft log entries in order, and answer any requests on this node that are
+        waiting for them. Entries that cannot be applied yet are kept for a later call. `now` is the
+        event loop's time."""
         may_batch = self.has_peers and self._may_batch(committed)
         if self.deferred:
             committed, self.deferred = [*self.deferred, *committed], ()
@@ -429,13 +449,15 @@ class Replica:
             self.flusher.note_changes(now)
 
     def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:
-        """Whether a follower may put off applying these entries until its next tick, in order to
-        apply many at once. This is allowed only for small appends that no request waits for. An
-        erasure, for example, must take effect at once (H8)."""
+        """Return whether a follower may delay applying these committed entries, in order to apply
+        many at once later. This is allowed only for small appends that no request is waiting
+        for."""
         is_awaited = self.group.is_leader or self.awaits_commits or self.reads or self._waiting
         return (
             not (is_awaited or self.is_batch_due)
             and len(self.deferred) + len(committed) < BATCH_ENTRIES
+            # Other commands, such as erasures, must take effect at once (promise H8 in
+            # docs/promises.md).
             and all(
                 kind == EntryKind.NORMAL and len(data) < BATCH_ENTRY_BYTES and is_append(data)
                 for _, _, kind, data in committed
@@ -443,8 +465,12 @@ class Replica:
         )
 
     def _apply_command(self, index: int, term: int, data: bytes, proposal: Proposal | None) -> bool:
-        """Apply one committed command, and complete its write if this replica proposed it. Returns
-        False, without changing the state, if the command must wait."""
+        """Apply one committed Raft log entry to the state machine. If a request on this node is
+        waiting for the entry (`proposal`), give it the result.
+
+        Returns False if the entry cannot be applied yet. The state is then unchanged, and the
+        caller must try again later.
+        """
         # With another term, a later leader has replaced the proposed entry at this index (P13).
         is_own = proposal is not None and proposal.term == term
         command = self._waiting or (proposal.command if proposal and is_own else self._decode(data))
@@ -468,6 +494,7 @@ class Replica:
             adopt(self.machine, copied[0])
             self.used.update(dict.fromkeys(copied[0].contexts))  # The cache must measure it again.
             result, event = copied[1]
+        # Only the replica that proposed the command reports it, so that nothing is counted twice.
         if is_own:
             self._report_erasures_and_usage(recorded, charged)
         self._notify(command, event)
@@ -483,10 +510,12 @@ class Replica:
         return True
 
     def _report_erasures_and_usage(self, first_event: int, first_charge: int) -> None:
-        """Log the erasures and count the token usage of the command that was just applied. The
-        arguments are the indexes at which its records begin in the state machine's lists of
-        changes. Only the replica that proposed the command calls this, so that nothing is reported
-        twice."""
+        """Write the erasures of the command that was just applied to the audit log, and add its
+        token usage to the metrics.
+
+        The state machine collects both in lists that span many commands. `first_event` and
+        `first_charge` are the positions in those lists at which this command's additions begin.
+        """
         changes = self.machine.changes
         if self.shard != SYSTEM_SHARD:
             for erasure in changes.audit[first_event:]:
@@ -506,7 +535,12 @@ class Replica:
             self._compared = command.mark
 
     def _pause_if_costly(self, command: Command, *, is_long: bool, reads_rows: bool) -> None:
-        """Give other requests time after an expensive command or many appended messages (S1)."""
+        """Briefly stop applying Raft log entries if the command just applied was expensive, so that
+        other requests get to run.
+
+        A command is expensive if it processed a lot of data (`is_long`), worked directly on the
+        database (`reads_rows`), or was the last of many appends in a row.
+        """
         self._appended += len(command.messages) if type(command) is AppendMessages else 0
         needs_rest = is_long or self._appended > APPENDED_MAX
         if self._pace is not None and (reads_rows or needs_rest):
@@ -516,12 +550,17 @@ class Replica:
         return not (self.flusher.lock.locked() or self.flusher.steps())
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
-        """Whether a committed command must be put off, because the database is busy or the node is
-        pausing to let requests run. For a slow command, this starts the work in the background and
-        returns True until that is done."""
+        """Return whether a committed command cannot be applied yet. `reads_rows` says that the
+        command needs the database, which may be in use.
+
+        If the command is too slow for the event loop, this also starts its work in the background,
+        and keeps returning True until that work is done.
+        """
         if self._pace is not None:
             after = self._pace.pauses_after
             is_small = type(command) is AppendMessages and len(command.messages) <= APPENDED_MAX
+            # During the pause after an expensive entry, only small appends to other shards may go
+            # ahead.
             if after is not None and (after == self.shard or not is_small):
                 return True
             if self._applying is None and (work := self._long_work(index, command, reads_rows)):
@@ -545,9 +584,13 @@ class Replica:
     async def _apply_to_copy(
         self, index: int, command: WindowCommand
     ) -> tuple[Machine, CommandOutcome] | None:
-        """Apply a command to a copy of the state machine, in a thread. Returns None after any
-        error, so that the command is applied again on the event loop. Never cancel this task,
-        because the database must stay open for its thread."""
+        """Apply a slow command in a thread, using a copy of the state machine so that the event
+        loop is not blocked. Returns the updated copy and the command's outcome. After an error it
+        returns None, and the caller falls back to applying the command directly.
+
+        Do not cancel this coroutine: the database could then be closed while the thread is still
+        using it.
+        """
         try:
             return await self.on_copy(
                 command.context_id,
@@ -580,12 +623,12 @@ class Replica:
 
     def note_backlog(self, is_behind: bool) -> None:
         """Set whether the disk has fallen behind the incoming writes. While it has, this replica
-        refuses new writes (S2)."""
+        refuses new writes (promise S2 in `docs/promises.md`)."""
         self.is_behind = is_behind
 
     def owed_bytes(self) -> int:
-        """Estimate the disk space that the accepted commands will still take once they are fully
-        stored."""
+        """Estimate how much more disk space this replica will need for the writes that it has
+        accepted but not fully stored yet."""
         if not self._proposals:
             self.room.drop_claims(kept=self.machine.uploads)
         unstored = self.queued_bytes + self.machine.changes.pending_bytes
@@ -594,15 +637,19 @@ class Replica:
 
     def refuse_writes(self, reason: str) -> None:
         """Refuse all new writes with the message `reason`, for example because the disk is full.
-        Pending writes fail with an unknown outcome (P10). Data that is already applied stays
-        readable."""
+        Data that is already applied stays readable.
+
+        Pending writes fail with `outcome_unknown`, since they may still be committed (rule P10 in
+        `docs/internals/rules.md`).
+        """
         self.write_error = reason
         self.is_partitioned = True
         self._proposals.give_up()
         self.reads.fail(reason)
 
     def stop(self, error: Exception) -> None:
-        """Stop this replica because of a defect. Other replicas continue."""
+        """Stop this replica after an unexpected exception, and log the exception. The node's other
+        replicas keep running."""
         if isinstance(error, NewerRevision):
             self.fail(f"Shard {self.shard} stopped: {error}. Start this node with a newer version.")
         elif isinstance(error, OlderRevision):
@@ -616,8 +663,8 @@ class Replica:
 
     @contextmanager
     def guarding(self) -> Iterator[None]:
-        """Guard calls to the Raft group from outside the engine's loop. If raft-rs panics, this
-        stops only this replica and raises `Unavailable`."""
+        """A context manager to wrap around calls into raft-rs. If the library panics, it stops this
+        replica and raises `Unavailable`, so that the rest of the node keeps running."""
         try:
             yield
         except ReplicaPanicked as error:
@@ -656,8 +703,8 @@ class Replica:
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether this replica is the leader and has applied its whole log. A shard's only replica
-        must reach this state before it serves requests."""
+        """Whether this replica is the leader and has applied its whole Raft log. After a restart, a
+        shard with a single replica waits for this before it serves requests."""
         return self.leads and self.applied_index == self.group.last_index
 
     @property
@@ -673,9 +720,10 @@ class Replica:
 
     @property
     def awaits_commits(self) -> bool:
-        """Whether this follower needs to learn of each commit without delay. It does if clients
-        stream from it, if writes from its time as the leader still wait, or if it holds the
-        cluster-wide state."""
+        """Whether this replica, as a follower, needs to apply each committed entry right away
+        instead of in batches. For example, clients may be streaming live updates from it."""
+        # Writes from its time as the leader may still be waiting. The system group holds the
+        # cluster-wide state, which should always be current.
         return bool(self.followed or self._proposals) or self.shard == SYSTEM_SHARD
 
     @property
@@ -700,8 +748,9 @@ class Replica:
         return context
 
     async def load_window(self, context_id: str) -> None:
-        """Load a whole window into memory in steps, letting other requests run in between. Call
-        this right before work that needs all its items. Raises `RowsGone`."""
+        """Load a context's whole window from the database into memory, in small steps so that other
+        requests can run. Call this right before work that needs the whole window. Raises `RowsGone`
+        if the messages can no longer be read."""
         load = WindowLoad()
         while (context := self.context(context_id)) is not None and not load.step(context):
             await next_slice()
@@ -709,9 +758,12 @@ class Replica:
     async def on_copy(
         self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
     ) -> Result:
-        """Run `job` on a copy of the state machine that holds this context, and return its result.
-        It runs in a thread if `is_long` is set or the history is long. Raises `Unavailable`, and
-        the job's own errors."""
+        """Call `job` with a private copy of the shard's state machine, in which the given context
+        is loaded, and return its result. The job can change the copy without affecting the replica.
+
+        The job runs in a thread if `is_long` is true or the context has a long history. Raises
+        `Unavailable` if the replica has stopped or cannot write to its database.
+        """
         context = self.context(context_id)
         is_long |= context is not None and has_long_history(context.meta)
         async with (
@@ -724,8 +776,11 @@ class Replica:
             return await asyncio.to_thread(work) if is_long else work()
 
     async def scan(self) -> AsyncIterator[Context | ContextRow]:
-        """Yield every context of the shard at least once, as an object if it is loaded and
-        otherwise as its database row. Other tasks run in between. Raises `StorageError`."""
+        """Iterate over all contexts of the shard, letting other tasks run in between.
+
+        Yields a `Context` for those that are in memory, and a database row for the others. A
+        context may be yielded more than once. Raises `StorageError` if the database cannot be read.
+        """
         # Memory before disk: a context without a row is still in memory at its turn, and one that
         # was evicted by then has a row.
         contexts = self.machine.contexts
@@ -743,8 +798,12 @@ class Replica:
             await asyncio.sleep(0)
 
     def totals(self, prefixes: Sequence[str]) -> list[Totals]:
-        """Count the contexts, messages and bytes under each id prefix, including unflushed changes.
-        Only the first call with a prefix reads all its contexts. Raises `StorageError`."""
+        """For each prefix, count the shard's contexts whose ids start with it, along with their
+        messages and bytes. The counts include changes that are not in the database yet.
+
+        The first call for a prefix reads all of its contexts, and later calls are cheap. Raises
+        `StorageError` if that read fails.
+        """
         stored, changes = self.store.totals.stored(prefixes), self.machine.changes
         sizes = (
             (each.ordinal, each.id, each.meta.last_seq, each.size_bytes)
@@ -757,8 +816,12 @@ class Replica:
         ]
 
     def rows(self, ordinal: int) -> Rows:
-        """Return a function that reads the stored messages of the context with this internal
-        number. It raises `RowsGone` once the replica has stopped or a snapshot has replaced it."""
+        """Return a function that reads one context's messages from the database, given ranges of
+        seqs. `ordinal` is the context's numeric id in that database.
+
+        The function raises `RowsGone` if this replica has since stopped or been replaced by a
+        snapshot.
+        """
         return partial(self._read_rows, ordinal)
 
     def _read_rows(self, ordinal: int, ranges: list[Range]) -> list[BodyInfoRow]:

@@ -1,11 +1,13 @@
 """Manages the life cycle of a node's replicas: opens them at startup, creates empty ones, replaces
 them with snapshots, and removes them.
 
-A row in the log database names each replica's database file, so switching to a snapshot is atomic.
-A replica that is replaced or reopened keeps its Raft vote (I2).
+Each replica has its own database file. The node's Raft log, itself a SQLite database, records which
+file that is, so switching to a snapshot takes one atomic update.
 
-A replica whose files are too corrupt to open is *quarantined*: it does not run, so it never votes
-again (P14). Its files are removed only after the shard has replaced it with a new replica.
+Raft requires that a replica never forgets its vote, so the vote is kept when a replica is reopened
+or replaced by a snapshot. A replica that is too corrupt to open is *quarantined*: it never runs or
+votes again, and its files are kept until the shard has replaced it. See rules I2 and P14 in
+`docs/internals/rules.md`.
 """
 
 import asyncio
@@ -37,7 +39,7 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.records import LogIdentity, RecoveredShard
 
 FIRST_NODE = 1
-"""The number of the first node of a cluster, and of a node without a cluster."""
+"""The node number given to the node that founds a cluster. A standalone node uses it too."""
 
 
 class ReplicaStore:
@@ -63,11 +65,12 @@ class ReplicaStore:
     ) -> None:
         """Prepare to manage the replicas in `directory`, without opening any file yet.
 
-        - `worker`: runs all disk work except the commits of the log.
-        - `on_event`, `on_compared`: passed on to each `Replica`.
-        - `on_purge`: called with a shard whose replica is removed, replaced or restarted, because
-          the log may still hold text of purged contexts that must be wiped.
-        - `level`: returns the newest version of log commands that the cluster may use.
+        - `worker` runs disk work in a thread, except for the Raft log's own writes.
+        - `on_event` is called when a context changes.
+        - `on_compared` is called when a replica should hash its data for a consistency check.
+        - `on_purge` is called with a shard's number when its replica is removed, replaced or
+          restarted. It should schedule the wiping of deleted data from the Raft log.
+        - `level` returns the newest version of log commands that the cluster has enabled.
         """
         self.directory = directory
         self.shards = ShardDirectory(shards)
@@ -103,7 +106,7 @@ class ReplicaStore:
         return self.log
 
     def clear(self, now_ms: int) -> LogStore:
-        """Remove all data and create a new log."""
+        """Delete all of this node's data, and return a new, empty Raft log."""
         log, self.log = self.log, None
         if log is not None:
             log.close()
@@ -111,8 +114,8 @@ class ReplicaStore:
         return self.open_log(now_ms)
 
     def bootstrap(self, log: LogStore) -> dict[int, RecoveredShard]:
-        """Create all shards of a new cluster, with this node as their only voter. One commit of the
-        log records them all, so a crash leaves either all or none."""
+        """Create all shards of a new cluster, each with a single replica on this node, and return
+        their initial Raft state by shard. A crash leaves either all of them or none."""
         made: dict[int, RecoveredShard] = {}
         for shard in [*range(self.shards.count), SYSTEM_SHARD]:
             replica_id = replica_id_on(FIRST_NODE, self._random_bytes(5))
@@ -142,9 +145,12 @@ class ReplicaStore:
             raise StorageFailed(self.directory.path, "start", what)
 
     def remove_leftovers(self, recovered: dict[int, RecoveredShard]) -> None:
-        """Delete the shard databases that the Raft log does not refer to, such as leftovers of a
-        crash. If the log was lost to corruption, they are kept unused instead, because they may be
-        the last copy."""
+        """At startup, delete database files that belong to none of the replicas found in the Raft
+        log (`recovered`). A crash can leave such files behind.
+
+        If the Raft log was lost to corruption, the shards' files are kept instead, because they may
+        be the last copy of the data.
+        """
         directory = self.directory
         kept = [directory.state_path(shard, found.generation) for shard, found in recovered.items()]
         self.quarantined = {}
@@ -159,9 +165,12 @@ class ReplicaStore:
     def open(
         self, engine: Engine, recovered: dict[int, RecoveredShard], *, is_replicated: bool
     ) -> None:
-        """Open the replicas found in the Raft log, and start running them in `engine`. Raises
-        `StorageError`. With `is_replicated`, a replica with a corrupt database is set aside
-        instead, because other nodes have its data."""
+        """Open the replicas found in the Raft log (`recovered`), and start running them in
+        `engine`.
+
+        Raises `StorageError` if one cannot be opened. If `is_replicated` says that other nodes have
+        the data too, a replica with a corrupt database is skipped instead.
+        """
         self.engine = engine
         for shard, found in recovered.items():
             try:
@@ -171,8 +180,11 @@ class ReplicaStore:
                     raise
 
     def close(self, is_clean: Callable[[], bool] = lambda: False) -> None:
-        """Close the Raft log and all databases. If `is_clean` then says that no file holds remains
-        of a purged context, this is recorded, so that the next start need not wipe them."""
+        """Close the Raft log and all of the replicas' databases.
+
+        `is_clean` should return True if all deleted data has been wiped from the files. That fact
+        is saved, so that the next start can skip wiping them.
+        """
         engine, log = self.engine, self.log
         if engine is not None:
             engine.close()
@@ -200,8 +212,9 @@ class ReplicaStore:
         return self.engine
 
     async def next_batch(self, timeout_s: float) -> None:
-        """Wait at most `timeout_s` for a batch of log writes whose fsync a new command can share.
-        Returns at once if the engine is not running."""
+        """Wait until another request starts a write to the Raft log, or until `timeout_s` has
+        passed. Call this before a write that is not urgent, so that both share one fsync. Returns
+        at once if Raft is not running."""
         if self.engine is not None:
             await self.engine.writer.next_batch(timeout_s)
 
@@ -213,7 +226,8 @@ class ReplicaStore:
 
     @property
     def cluster_id(self) -> str:
-        """The cluster id that is recorded in the log; empty while the log is closed."""
+        """The id of the cluster that this node's data belongs to, or an empty string while the
+        node's storage is not open."""
         return self.log.notes.identity.cluster_id if self.log is not None else ""
 
     @property
@@ -235,15 +249,18 @@ class ReplicaStore:
 
     @property
     def has_corrupt_data(self) -> bool:
-        """Whether a replica here is corrupt and not replaced yet."""
+        """Whether this node has a corrupt replica that has not been replaced yet."""
         return bool(self.quarantined) or any(one.store.corruption for one in self.shards.all())
 
     # --- creating and removing replicas -------------------------------------------------------
 
     def _open_replica(self, shard: int, found: RecoveredShard, engine: Engine) -> Replica:
-        """Open a replica's database and start running the replica. Raises `StorageError`. A corrupt
-        database is also added to `quarantined`, where it stays unused until the replica is
-        replaced."""
+        """Open a replica's database and start running the replica. `found` is its state from the
+        Raft log.
+
+        Raises `StorageError` on failure. If the database is corrupt, its path is also recorded in
+        `self.quarantined`, so that it is kept until the replica has been replaced.
+        """
         store = None
         try:
             store = self.directory.open_state(shard, found)
@@ -266,7 +283,8 @@ class ReplicaStore:
     def _replica(
         self, shard: int, found: RecoveredShard, store: StateStore, engine: Engine
     ) -> Replica:
-        """Create a replica from its database and the later entries of the log."""
+        """Build a `Replica` from what is on disk: its database (`store`), and its Raft state and
+        log entries (`found`)."""
         applied = store.applied()
         machine = read_machine(applied, store.policies())
         term, vote, commit = found.hard_state
@@ -304,8 +322,8 @@ class ReplicaStore:
         )
 
     async def create_replica(self, shard: int, replica_id: int) -> None:
-        """Create an empty replica, durable when this returns. It does not know its members yet and
-        waits for a snapshot of its leader."""
+        """Create an empty replica of a shard on this node, and wait until it is safely on disk. It
+        gets its data and its Raft configuration later, in a snapshot from the shard's leader."""
         await self.drop_quarantined(shard)
         engine = self.running_engine()
         generation = self._random_bytes(4).hex()
@@ -321,7 +339,8 @@ class ReplicaStore:
         self._open_replica(shard, found, engine)
 
     async def drop_replica(self, shard: int, replica_id: int) -> None:
-        """Remove a replica and its files. Does nothing if another replica has taken its place."""
+        """Remove this node's replica of a shard, and delete its files. Does nothing unless that
+        replica's id is `replica_id`."""
         engine = self.running_engine()
         replica = engine.replicas.get(shard)
         if replica is None or replica.group.replica_id != replica_id:
@@ -341,8 +360,8 @@ class ReplicaStore:
             remove_database(replica.store.path, self.directory.disk)
 
     async def drop_quarantined(self, shard: int) -> None:
-        """Delete the files of a corrupt replica that was set aside. Call this once the replica is
-        no longer a member of its shard."""
+        """Delete the files of this node's corrupt replica of a shard, if there is one. Call this
+        only after that replica has been removed from the shard's Raft group."""
         async with self._releasing:
             if shard not in self.quarantined:
                 return
@@ -359,7 +378,8 @@ class ReplicaStore:
                 self.directory.end_quarantine()
 
     async def reopen_replica(self, replica: Replica) -> None:
-        """Restart a replica from its data on the disk. It keeps its vote."""
+        """Close a replica and open it again from its data on disk. Its Raft term and vote are
+        preserved, so that it cannot vote twice in one term."""
         engine, shard = self.running_engine(), replica.shard
         if engine.replicas.get(shard) is not replica:
             return
@@ -396,16 +416,17 @@ class ReplicaStore:
         return await snapshots.take(replica.store, path, self._worker, self.directory.disk)
 
     def incoming_snapshot(self, manifest: Manifest) -> IncomingSnapshot:
-        """Prepare to receive a snapshot."""
+        """Return an object that assembles the chunks of a Raft snapshot in a new file as they are
+        downloaded. `manifest` is the leader's description of the snapshot."""
         path = self.directory.state_path(manifest.shard, self._random_bytes(4).hex())
         return IncomingSnapshot(manifest, path, self.directory.state_options)
 
     async def install_snapshot(self, incoming: IncomingSnapshot, replica_id: int) -> None:
-        """Replace this node's replica of a shard with a fully received snapshot, as replica
-        `replica_id`. The switch is atomic, because it changes a single row of the log (P6).
+        """Atomically replace this node's replica of a shard with a snapshot that has been fully
+        downloaded. The resulting replica has the id `replica_id`.
 
-        Raises `SnapshotRefused`, with nothing changed, if the content differs from the manifest or
-        is older than the replica's state.
+        Raises `SnapshotRefused`, and changes nothing, if the snapshot is damaged or is no newer
+        than the replica's current state.
         """
         engine, manifest = self.running_engine(), incoming.manifest
         await self._worker.run(incoming.finish)
@@ -427,6 +448,7 @@ class ReplicaStore:
             # The snapshot may include a purge of data that is in the log here.
             self._on_purge(manifest.shard)
         engine.remove(old, "This replica is being replaced by a snapshot; try again shortly.")
+        # The switch is atomic, because it changes a single row of the log (P6).
         engine.with_log(
             lambda log: log.install(
                 manifest.shard, replica_id, generation, hard_state, manifest.index, manifest.term

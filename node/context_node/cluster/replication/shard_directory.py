@@ -8,16 +8,17 @@ from context_node.state.shard.cluster_state import BackupRecord
 
 
 class ShardDirectory:
-    """The replicas of this node by shard. Refuses all requests until `open`."""
+    """Looks up this node's replicas by shard number or context id. Lookups fail until `open` has
+    been called."""
 
     def __init__(self, count: int) -> None:
         self.count = count
-        """Number of context shards in the cluster, not only of those on this node."""
+        """The number of shards over which the whole cluster spreads its contexts."""
         self.closed_reason: str | None = "The node is starting."
         self._replicas: dict[int, Replica] = {}
 
     def open(self, replicas: dict[int, Replica]) -> None:
-        """Serve requests from these replicas."""
+        """Make `replicas`, keyed by shard number, available to requests."""
         self._replicas = replicas
         self.closed_reason = None
 
@@ -44,8 +45,9 @@ class ShardDirectory:
         return replica
 
     async def current(self, shard: int) -> Replica:
-        """Return a shard's replica once it has applied all acknowledged writes (H5). Raises
-        `Unavailable`."""
+        """Return this node's replica of a shard, after waiting until it has applied all
+        acknowledged writes. Reads from it are then linearizable (promise H5 in `docs/promises.md`).
+        Raises `Unavailable` if there is no such replica or it cannot catch up."""
         replica = self.replica(shard)
         await replica.read_barrier()
         return replica
@@ -56,14 +58,14 @@ class ShardDirectory:
 
     @property
     def last_backup(self) -> BackupRecord | None:
-        """The cluster's newest complete backup; None if there is none, or if this node has no
-        replica of the cluster-wide state."""
+        """Details of the cluster's newest complete backup, or None if there is none. It is also
+        None on nodes that do not store the cluster's metadata."""
         system = self.held(SYSTEM_SHARD)
         return None if system is None else system.machine.cluster.last_backup
 
     def replicas(self) -> list[Replica]:
-        """Return this node's replicas that hold contexts, sorted by shard number. Raises
-        `Unavailable` if the node is not serving."""
+        """Return this node's replicas in order of shard number, leaving out the special one that
+        stores the cluster's metadata. Raises `Unavailable` if the node is not serving requests."""
         if self.closed_reason is not None:
             raise Unavailable(self.closed_reason, retry_after_s=1)
         return [
@@ -71,6 +73,6 @@ class ShardDirectory:
         ]
 
     def all(self) -> list[Replica]:
-        """Return all of this node's replicas, including the one for cluster-wide state; empty if
-        the node is not serving."""
+        """Return all of this node's replicas, including the special one that stores the cluster's
+        metadata. The list is empty while the node is not serving requests."""
         return list(self._replicas.values()) if self.closed_reason is None else []

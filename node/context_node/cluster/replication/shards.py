@@ -1,4 +1,5 @@
-"""Ids of shards and replicas, and the error of a node that does not lead a shard."""
+"""Defines how shards and replicas are numbered, and the error raised when a request reaches a node
+that is not its shard's leader."""
 
 from typing import Any
 
@@ -12,12 +13,13 @@ member list. The shards that hold contexts are numbered from 0."""
 NOT_LED = "This node does not lead that shard now; try again shortly."
 
 NODE_SHIFT = 40
-"""Bit position of the node number in a replica id; the lower bits are random. Node numbers are
-never reused, so an id shows where its replica is and never reappears on another disk."""
+"""A replica's id is `node_number << NODE_SHIFT | random_bits`, so the id shows which node holds the
+replica. Node numbers are never reused, so the same id can never appear on another disk."""
 
 
 def replica_id_on(node: int, random_bytes: bytes) -> int:
-    """Create a replica id for a node from the first five of `random_bytes`."""
+    """Build the id for a new replica on `node`, by combining the node's number with five random
+    bytes."""
     return node << NODE_SHIFT | max(1, int.from_bytes(random_bytes[:5], "big"))
 
 
@@ -27,12 +29,15 @@ def host_node(replica_id: int) -> int:
 
 
 class NotShardLeader(Unavailable):
-    """The node does not lead the shard. It did nothing, so another node may be asked at once.
+    """Raised when a request reaches a node that is not its shard's leader. The request had no
+    effect, so it can be retried on another node at once.
 
-    Between nodes the error is called `not_here` (`rpc`). Clients see the code of `Unavailable`.
+    Nodes send each other this error with the code `not_here`. To API clients it looks like any
+    other `Unavailable` error.
     """
 
     def __init__(self, message: str = NOT_LED, *, leader: int = 0, **details: Any) -> None:
-        """`leader`: the number of the shard's leader, as far as this node knows; otherwise 0."""
+        """Create the error. `leader` is the number of the node that is believed to lead the shard,
+        or 0 if that is unknown."""
         super().__init__(message, retry_after_s=1, **details)
         self.leader = leader

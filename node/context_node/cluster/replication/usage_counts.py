@@ -1,5 +1,5 @@
-"""Counts model calls and their tokens for the metrics. Only the leader counts a call, so the nodes'
-values can be summed."""
+"""Prometheus counters of LLM calls and their tokens. Only a shard's leader counts a call, so
+summing over all nodes gives the cluster's total."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
@@ -10,13 +10,14 @@ from context_node.state.api.usage import OTHER_MODELS
 from context_node.state.shard.ledger import Charge
 
 SERIES_MAX = 200
-"""Maximum number of label combinations (model, key and purpose). Any more are labelled `other`."""
+"""The maximum number of distinct label sets in the Prometheus metrics for LLM usage. Beyond this,
+new models and API keys are counted under the label `other`."""
 
 _COUNTS: dict[tuple[str, str, str], Counter[str]] = {}
 
 
 def count_charge(charge: Charge) -> None:
-    """Add a usage record that this node has proposed to the counters of model calls and tokens."""
+    """Add the LLM calls and tokens in `charge` to this node's Prometheus counters."""
     usage, labels = charge.usage, (charge.usage.model, charge.payer.key_id, charge.purpose)
     if labels not in _COUNTS and len(_COUNTS) >= SERIES_MAX:
         labels = OTHER_MODELS, OTHER_MODELS, charge.purpose
@@ -31,8 +32,8 @@ def count_charge(charge: Charge) -> None:
 
 
 def usage_metrics(key_label: Callable[[str], str]) -> Iterator[Metric]:
-    """Yield the metrics of model calls and tokens. `key_label` maps an API key's id to its
-    label."""
+    """Yield the Prometheus counters of LLM calls and tokens. `key_label` turns an API key's id into
+    the value of the metrics' `key` label."""
     names = ["model", "key", "purpose"]
     calls = CounterMetricFamily(
         "contextstore_model_calls",

@@ -6,6 +6,8 @@
     transport.send(2, b"one way")               # False if it was dropped
     response = await transport.request(2, b"request", timeout_s=5)
 
-`mesh` has the connections of one node. A `connection` is one end, which sends and receives `frames`
-after the `handshake`.
+- `mesh` manages all of a node's connections.
+- `connection` implements a single connection.
+- `handshake` authenticates the two nodes when they connect.
+- `frames` defines the wire format.
 """

@@ -1,9 +1,11 @@
-"""One end of a connection between two nodes. After an authenticating handshake, it carries
-messages, requests and responses in both directions, packed into frames.
+"""One end of a TCP connection between two nodes.
 
-Invariants: frames are sent whole, and urgent messages overtake queued bulk data. Nothing is
-delivered before the handshake or after an invalid frame. Every accepted request ends with a
-response, or with an error that says whether the peer may have read the request.
+After a handshake that authenticates both nodes, it carries one-way messages, requests and
+responses. Urgent messages overtake queued bulk data, but never interrupt a frame (a packet of the
+wire format) that is being sent.
+
+Nothing is delivered before the handshake has succeeded, or after invalid data has arrived. A
+request that gets no response fails with an error that says whether the peer may have received it.
 """
 
 import asyncio
@@ -39,10 +41,10 @@ from context_node.cluster.transport.handshake import (
 logger = logging.getLogger("contextstore.transport")
 
 TURN_BYTES = 1 << 20
-"""Bytes after which a connection stops writing until the next event loop iteration."""
+"""How many bytes a connection writes in one event loop iteration before it lets other tasks run."""
 READ_BYTES = 2 * TURN_BYTES
-"""Bytes after which a connection stops reading until the next event loop iteration. Otherwise
-uvloop would read 8 MB from each socket at once."""
+"""How many bytes a connection reads before it lets other tasks run. Without this limit, uvloop
+would read up to 8 MB from each socket at once."""
 
 
 class PeerConnection(asyncio.Protocol):
@@ -66,21 +68,23 @@ class PeerConnection(asyncio.Protocol):
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.settled: asyncio.Future[None] = self._loop.create_future()
-        """Done when the handshake has ended. `peer` is set if it succeeded."""
+        """A future that completes when the authentication handshake ends, successfully or not. On
+        success, `self.peer` holds the other node's identity."""
         self.lost: asyncio.Future[None] = self._loop.create_future()
-        """Done when the socket is closed."""
+        """A future that completes when the socket has closed."""
         self.peer: PeerIdentity | None = None
         self.why = ""
         """The reason why the connection was closed."""
         self.is_closed = False
         self.is_silent = False
-        """Whether the connection was closed because the peer sent nothing."""
+        """Whether the connection was closed because it timed out waiting for any data from the
+        other node."""
         self.has_secret_mismatch = False
         """Whether the handshake failed because the peer could not prove that it knows the cluster's
         secret."""
         self.is_retired = False
-        """Whether a newer connection has replaced this one, which closes once its requests are
-        answered."""
+        """Whether a newer connection to the same node has replaced this one. A replaced connection
+        stays open only until its pending requests are answered."""
         self.handling = 0
         """Number of the peer's requests that are being handled."""
         self._handshake = handshake
@@ -101,7 +105,8 @@ class PeerConnection(asyncio.Protocol):
         self._is_paused = False
         self._has_heard = False
         self._read_bytes = 0
-        """Bytes received since reading last paused."""
+        """The number of bytes received since this connection last paused reading to let other tasks
+        run."""
         # Counts ticks instead of time: after a stall of this process, the peer would seem to have
         # been silent.
         self._tick_s = limits.keepalive_s / 2
@@ -109,8 +114,8 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def roots(self) -> tuple[bytes, ...]:
-        """The keys derived from the cluster secrets that this connection accepts. After the
-        handshake, only the key that the peer has used."""
+        """The authentication keys that this connection accepts, one for each valid cluster secret.
+        After the handshake, this holds only the key that the other node actually used."""
         return self._handshake.roots
 
     # --- sending ------------------------------------------------------------------------------
@@ -123,8 +128,12 @@ class PeerConnection(asyncio.Protocol):
         number: int = 0,
         pending: PendingRequest | None = None,
     ) -> bool:
-        """Queue a message, request or response for sending, with low priority if `bulk`. Returns
-        False if the connection is closed or the queue is full."""
+        """Queue a message, request or response for sending. Returns False if it was dropped, for
+        example because the connection is closed or the queue is full.
+
+        `bulk` lowers its priority. `number` is the id that matches a response to its request. For a
+        request, `pending` is the object that waits for the response.
+        """
         if (
             self.is_closed
             or self._writer is None
@@ -132,14 +141,19 @@ class PeerConnection(asyncio.Protocol):
             or not self._lanes.put((kind, number, payload), pending, bulk)
         ):
             return False
-        # At the end of the turn, so that all its items are sent in one frame.
+        # Write at the end of this event loop iteration, so that everything queued until then shares
+        # a frame.
         if self._flushing is None:
             self._schedule_flush()
         return True
 
     async def ask(self, payload: bytes, timeout_s: float, bulk: bool) -> bytes:
-        """Send a request and wait for the response. Raises `PeerUnavailable`, `PeerLost` or
-        `PeerRefused`."""
+        """Send a request to the other node, and return its response. `bulk` lowers the request's
+        priority.
+
+        Raises `PeerUnavailable` if it was never sent, `PeerLost` if it was sent but not answered,
+        and `PeerRefused` if the other node rejected it.
+        """
         pending = PendingRequest(self._loop.create_future())
         self._requests_sent += 1
         number = self._requests_sent
@@ -268,8 +282,9 @@ class PeerConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _continue_handshake(self, data: bytes) -> bytes:
-        """Feed received bytes to the handshake. If they complete it, return the bytes left over,
-        which belong to the first frames."""
+        """Pass newly received bytes to the authentication handshake. If the handshake is now
+        complete, return any bytes that followed it, which are normal traffic. Otherwise return
+        `b""`."""
         try:
             self._write(self._handshake.receive(data))
         except HandshakeRefused as refused:
@@ -339,8 +354,9 @@ class PeerConnection(asyncio.Protocol):
             self.put(Kind.PING, b"", bulk=False)
 
     def begin_request(self) -> bool:
-        """Count another request of the peer as being handled, until `end_request`. Returns False,
-        and counts nothing, if there are too many."""
+        """Reserve a slot for handling an incoming request, and return True. Returns False if this
+        connection has reached its limit of concurrent requests. Call `end_request` to free the
+        slot."""
         if self.handling >= self._limits.requests_max:
             return False
         self.handling += 1
@@ -351,12 +367,13 @@ class PeerConnection(asyncio.Protocol):
         self.handling -= 1
 
     def retire(self) -> None:
-        """Close this connection once all its requests have a response. A newer connection replaces
-        it."""
+        """Mark this connection as replaced by a newer one, so that it closes once its pending
+        requests are answered."""
         self.is_retired = True
 
     def close(self, why: str) -> None:
-        """Close the connection. Queued frames are not sent, and pending requests fail at once."""
+        """Close the connection, recording `why` as the reason. Unsent data is discarded, and
+        pending requests fail at once."""
         if not self.is_closed:
             self._end(why)
             if self._timer is not None:

@@ -1,16 +1,20 @@
 """The wire format between two nodes, and the queues for outgoing data.
 
-An *item* is a message, request or response. A *frame* carries the small items of one event loop
-iteration, or one large item. It consists of the body's length (u32, little-endian), a MAC of 16
-bytes, and the body: a MessagePack list of (kind, number, payload). The number matches a response to
-its request, and is otherwise 0. Each direction of a connection has its own MAC key, and the MAC
-covers a frame counter, so frames cannot be forged, repeated, dropped or reordered.
+Nodes exchange *items*: one-way messages, requests and responses. Items travel in *frames*, each
+holding several small items or one large one. A frame consists of:
 
-A very large item is split into `PART` items over several frames, so that hashing it does not block
-the event loop. The item's kind and number follow the last part, in the same frame.
+- the length of the body (u32, little-endian),
+- a message authentication code (MAC) of 16 bytes,
+- the body, a MessagePack list of (kind, request number, payload).
 
-Invariants: a reader returns nothing after an invalid frame or item. Urgent (control) items go
-before bulk items, and items of the same priority keep their order.
+Each direction of a connection has its own MAC key. The MAC also covers a frame counter, so frames
+cannot be forged, repeated, dropped or reordered unnoticed. Nothing is delivered after an invalid
+frame.
+
+A very large item is split into parts over several frames, so that hashing it does not block the
+event loop. Its kind and request number are sent in the frame of the last part.
+
+Urgent items are sent before bulk items. Items of the same priority keep their order.
 """
 
 import asyncio
@@ -25,36 +29,39 @@ import msgspec
 
 HEADER_BYTES = 4 + 16
 CHARGE_BYTES_MIN = 512
-"""Minimum size with which a message counts towards the send queue's byte limit, so that the limit
-also bounds the number of tiny messages."""
+"""Every queued message counts as at least this many bytes towards the send queue's size limit. This
+keeps the queue from holding a huge number of tiny messages."""
 
 WRITE_HIGH_BYTES = 256 * 1024
-"""While a socket's send buffer holds more than this, further messages stay in the connection's
-queue, where urgent ones can overtake bulk data. It also limits how many bytes of small messages are
-packed into one frame."""
+"""The high-water mark of a socket's write buffer. Above it, outgoing messages wait in the
+connection's own queue, where urgent ones can still overtake large transfers. It is also the
+approximate size limit for a batch of small messages."""
 
 WRITE_LOW_BYTES = 64 * 1024
 
 PART_BYTES = 1 << 20
-"""A bulk payload above this size is sent in parts of this size."""
+"""A low-priority message larger than this many bytes is sent in parts of this size, so that it does
+not block the event loop or hold up urgent messages."""
 
 
 class PeerUnavailable(Exception):
-    """Nothing was sent: no connection, a full queue, or a refused handshake. It is safe to try
-    another node."""
+    """A request could not be sent to another node, for example because there is no connection or
+    the send queue is full. The request had no effect, so it is safe to retry."""
 
 
 class PeerLost(Exception):
-    """The request was sent, but no response came (timeout, broken connection). Its outcome is
-    unknown."""
+    """A request was sent to another node, but it timed out or the connection broke before a
+    response arrived. The request may or may not have taken effect."""
 
 
 class PeerRefused(Exception):
-    """The peer's handler failed, before or after it did its work. The message gives the reason."""
+    """Another node received a request but failed to handle it. The request may still have taken
+    effect. The exception's message gives the reason."""
 
 
 class PeerBusy(PeerRefused):
-    """The peer handles too many requests and did nothing for this one."""
+    """Another node rejected a request because it is already handling too many. The request had no
+    effect."""
 
 
 BUSY = b"busy"
@@ -63,33 +70,34 @@ raises it as `PeerBusy`."""
 
 
 class BadFrame(Exception):
-    """A frame from another node is malformed, forged or out of order."""
+    """Data received from another node is malformed, forged or out of order."""
 
 
 @dataclass(frozen=True, slots=True)
 class TransportLimits:
-    """Limits of a node's connections. Raises `ValueError` if the largest frame would not fit into a
-    queue."""
+    """Size limits and timeouts for connections between nodes. Raises `ValueError` if the largest
+    allowed message would not fit into the send queue."""
 
     frame_bytes_max: int = 64 << 20
-    """Maximum size of a payload."""
+    """The maximum size, in bytes, of one message, request or response between nodes."""
     queue_bytes_max: int = 64 << 20
-    """Maximum bytes queued for sending to one peer, urgent and bulk data together."""
+    """The maximum number of bytes that may be queued for sending on one connection."""
     handshake_timeout_s: float = 5.0
     reconnect_min_s: float = 0.05
     reconnect_max_s: float = 1.0
     keepalive_s: float = 1.0
-    """Time without sent bytes after which a side sends a ping."""
+    """A node sends a ping when it has sent nothing else on a connection for this many seconds."""
     silence_s: float = 5.0
-    """Time without received bytes after which a side closes the connection."""
+    """A node closes a connection when it has received nothing on it for this many seconds."""
     frame_s: float = 30.0
-    """The connection is closed if a frame has begun to arrive and is still incomplete after this
-    many seconds."""
+    """A node closes a connection if a message has begun to arrive but is still incomplete after
+    this many seconds."""
     requests_max: int = 8192
     """Maximum number of requests from one connection that are handled at once. Further ones are
     rejected. This is only a safety net, because the limits for each client normally apply first."""
     handshakes_max: int = 256
-    """Number of unfinished handshakes at which new connections are refused."""
+    """The maximum number of connections that may be authenticating at the same time. Further
+    incoming connections are refused."""
 
     def __post_init__(self) -> None:
         if (
@@ -109,12 +117,12 @@ class TransportCounters:
     items_in: int = 0
     items_out: int = 0
     bytes_in: int = 0
-    """Bytes on the wire, including handshakes."""
+    """The number of bytes received from other nodes, including handshakes."""
     dropped: int = 0
     """Number of messages, requests and responses dropped for lack of a connection or of queue
     space."""
     handshakes_refused: int = 0
-    """Handshakes that this node refused, and those that peers refused."""
+    """The number of connection handshakes that failed, whichever side refused."""
     bad_frames: int = 0
 
 
@@ -131,7 +139,8 @@ class Kind(IntEnum):
 
 
 Item = tuple[int, int, bytes]
-"""One message, request or response in a frame: (kind, request number, payload)."""
+"""One message, request or response between nodes, as (type, request number, payload). The request
+number matches a response to its request, and is 0 for other messages."""
 
 _KINDS = frozenset(map(int, Kind)) - {Kind.PART}
 _encode = msgspec.msgpack.Encoder().encode
@@ -139,15 +148,17 @@ _items = msgspec.msgpack.Decoder(list[Item])
 
 
 class FrameMac:
-    """Computes the authentication codes (MACs) of the frames in one direction of a connection. Each
-    covers a frame counter, so frames must be passed in order."""
+    """Computes the message authentication code (MAC) of each packet, or *frame*, sent in one
+    direction of a connection. The code depends on the frame's position in the stream, so frames
+    must be passed in order."""
 
     def __init__(self, key: bytes) -> None:
         self._keyed = blake2b(key=key, digest_size=16)
         self._count = 0
 
     def next(self, body: bytes | memoryview) -> bytes:
-        """The MAC of the next frame."""
+        """Return the message authentication code for the next frame sent or received on the
+        connection, whose content is `body`. Call this exactly once per frame, in order."""
         mac = self._keyed.copy()
         mac.update(self._count.to_bytes(8, "little"))
         mac.update(body)
@@ -162,7 +173,8 @@ class FrameWriter:
         self._mac = FrameMac(key)
 
     def frame(self, items: list[Item]) -> bytes:
-        """The bytes of a frame with these items."""
+        """Encode a batch of messages for the wire, prefixed with its length and an authentication
+        code."""
         body = _encode(items)
         return b"".join((len(body).to_bytes(4, "little"), self._mac.next(body), body))
 
@@ -178,13 +190,13 @@ class FrameReader:
         self._length_max = payload_bytes_max + 2 * WRITE_HIGH_BYTES
         self._buffer = bytearray()
         self._wanted = HEADER_BYTES
-        """Number of bytes that must be buffered before the next frame, or its header, can be
-        parsed."""
+        """How many bytes must be in the receive buffer before it is worth trying to parse it
+        again."""
         self._parts: list[bytes] = []
 
     @property
     def is_partial(self) -> bool:
-        """Whether an incomplete frame has arrived."""
+        """Whether a message from the other node has begun to arrive but is not complete yet."""
         return bool(self._buffer)
 
     def feed(self, data: bytes) -> Iterator[Item]:
@@ -226,8 +238,12 @@ class FrameReader:
         self._buffer += view[at:]
 
     def _joined(self, items: list[Item]) -> list[Item]:
-        """Collect one part of a large payload. Returns the reassembled item after the last part,
-        and an empty list before."""
+        """Reassemble a large message that was sent in several parts. `items` is the decoded packet
+        that carries the next part.
+
+        Returns an empty list while parts are missing, and a list with the complete message after
+        the last one.
+        """
         self._parts.append(items[0][2])
         if (size := sum(map(len, self._parts))) > self._payload_bytes_max or not items[0][2]:
             raise BadFrame(f"invalid length of {size} bytes")
@@ -247,13 +263,15 @@ class PendingRequest:
         self.is_written = False
 
     def fail(self, why: str) -> None:
-        """End the request without a response. The error says whether the peer may have read it."""
+        """Fail this request with the message `why`. The error is `PeerLost` if the request was
+        already sent, and `PeerUnavailable` if it was not."""
         if not self.response.done():
             self.response.set_exception(PeerLost(why) if self.is_written else PeerUnavailable(why))
 
 
 Outgoing = tuple[Item, PendingRequest | None]
-"""A queued outgoing item, with its `PendingRequest` if the item is a request."""
+"""An entry in a connection's send queue: the message to send and, if it is a request, the object
+that waits for its response."""
 
 
 class Lanes:
@@ -265,10 +283,12 @@ class Lanes:
         self._bulk: deque[Outgoing] = deque()
         self._free = bytes_max
         self._begun: tuple[Item, int] | None = None
-        """The bulk item that is being sent in parts, and the offset of its next part."""
+        """A large message that has been only partly sent, and the byte offset at which to continue.
+        None if there is no such message."""
 
     def put(self, item: Item, pending: PendingRequest | None, bulk: bool) -> bool:
-        """Queue an item. Returns whether there was room."""
+        """Add a message to the send queue, with low priority if `bulk` is true. For a request,
+        `pending` is the object that waits for its response. Returns False if the queue is full."""
         charge = _charge(item)
         if charge > self._free:
             return False
@@ -277,8 +297,8 @@ class Lanes:
         return True
 
     def take(self) -> list[Outgoing]:
-        """Dequeue and return what goes into the next frame. That is a batch of urgent messages if
-        any are waiting, and otherwise one bulk message or its next part."""
+        """Remove and return the next messages to write to the socket. Urgent messages come first,
+        in batches. Low-priority messages come one at a time, and large ones in parts."""
         taken: list[Outgoing] = []
         size = 0
         while self._control and size < WRITE_HIGH_BYTES:

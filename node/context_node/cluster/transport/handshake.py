@@ -1,13 +1,18 @@
-"""The handshake by which two nodes prove to each other that they know the cluster's secret.
+"""The handshake by which two nodes prove to each other that they know the cluster's shared secret.
 
-It has three messages: the dialer's hello, the listener's hello, the dialer's proof. Each carries a
-MAC over the whole transcript so far, keyed with the secret. The session keys are derived from the
-same transcript. While the secret is being changed, a listener accepts two; the dialer's first
-message decides which one is used.
+1. The connecting node (the *dialer*) sends its identity and a random nonce.
+2. The listening node replies with its own identity and nonce.
+3. The dialer confirms.
 
-Invariants: a side finishes only after the other has proved the secret for this transcript, which
-contains a fresh nonce of each. A peer without the proof gets no response except "refused". The
-connection has integrity, but no encryption: names and store ids are readable on the way.
+Each message carries a MAC over all messages so far, keyed with the secret. Because that includes
+both nonces, a recorded handshake cannot be replayed. The keys for the later traffic are derived in
+the same way. A peer that does not know the secret is told nothing but "refused".
+
+While the secret is being rotated, the listener accepts both the old and the new one, and uses
+whichever the dialer chose.
+
+This authenticates the traffic but does not encrypt it. Without TLS, an eavesdropper can read it,
+including the nodes' names and ids.
 """
 
 import hmac
@@ -35,14 +40,15 @@ _Name = Annotated[str, msgspec.Meta(max_length=NAME_CHARS_MAX)]
 
 @dataclass(frozen=True, slots=True)
 class PeerIdentity:
-    """The identity of a node. Raises `ValueError` for values that do not fit into a handshake."""
+    """The identity that a node presents when it connects to another. Raises `ValueError` if the
+    node number is out of range or a string is too long."""
 
     cluster_id: str
     """The id of the node's cluster, in hex; empty if it is in no cluster."""
     node: int
     """The node's number, in [0, 2**24); 0 if it is in no cluster."""
     store: str
-    """The UUID of its data directory, in hex."""
+    """The UUID of the node's data directory, in hex."""
     name: str
     """The node's human-readable name."""
 
@@ -56,8 +62,8 @@ class PeerIdentity:
 
 
 class HandshakeRefused(Exception):
-    """The handshake failed; the message gives the reason. `response` must still be sent to the
-    peer."""
+    """The authentication handshake with another node has failed. The exception's message gives the
+    reason. `response` holds any bytes to send to that node before closing the connection."""
 
     def __init__(self, reason: str, response: bytes = b"") -> None:
         super().__init__(reason)
@@ -70,8 +76,9 @@ class SecretMismatch(HandshakeRefused):
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """The result of a handshake: the peer, a key for each direction, and the bytes received after
-    the last message."""
+    """The result of a successful handshake: the other node's identity, and the keys that
+    authenticate the traffic in each direction. `rest` holds any normal traffic that arrived
+    together with the end of the handshake."""
 
     peer: PeerIdentity
     send_key: bytes
@@ -80,15 +87,16 @@ class Session:
 
 
 class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """The first handshake message of each side, with its identity and a nonce. The connecting side
-    may set `expects` to the UUID of the data directory that the other node must have; otherwise it
-    is empty."""
+    """The first message that each node sends on a new connection, with its identity and a random
+    nonce."""
 
     cluster_id: _Name
     node: Annotated[int, msgspec.Meta(ge=0, lt=NODE_NUMBERS)]
     store: _Name
     name: _Name
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
+    # The UUID of the data directory that the dialer expects the other node to have. Empty if any
+    # node will do, and in the listener's hello.
     expects: _Name
 
 
@@ -107,15 +115,19 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 ROOT = b"ctxp root"
-"""The label with which the handshake's MAC key is derived from a cluster secret."""
+"""A domain-separation label for key derivation. The key that authenticates connections between
+nodes is derived from this label and the cluster's shared secret."""
 
 
 class Handshake:
     """One side of the handshake in which two nodes prove that they know the cluster's secret.
 
-    `roots` has a key for each secret that this side accepts. The listening side passes None for
-    `expects`. The connecting side passes a single key, and in `expects` the UUID of the other
-    node's data directory, or an empty string to accept any node.
+    Args:
+        me: This node's identity.
+        roots: A key for each secret that this side accepts. The connecting side passes just one.
+        nonce: Fresh random bytes.
+        expects: None on the listening side. On the connecting side, the UUID of the other node's
+            data directory, or an empty string to accept any node.
     """
 
     def __init__(
@@ -123,8 +135,8 @@ class Handshake:
     ) -> None:
         self._me = me
         self.roots = roots
-        """The keys derived from the accepted secrets. Once the peer has authenticated, only the key
-        that it used."""
+        """The keys with which the other node may authenticate, one for each valid cluster secret.
+        Once it has authenticated, this holds only the key that it used."""
         self._nonce = nonce
         self._expects = expects
         self._peer: PeerIdentity | None = None
@@ -133,13 +145,14 @@ class Handshake:
         self.session: Session | None = None
 
     def start(self) -> bytes:
-        """Return the bytes that open the handshake: a hello on the connecting side, and nothing on
-        the listening side."""
+        """Return the bytes to send as soon as the socket opens. The connecting node speaks first,
+        so on the listening side this returns `b""`."""
         return b"" if self._expects is None else self._say(self._hello(), b"ctxp dialer")
 
     def receive(self, data: bytes) -> bytes:
-        """Process bytes of the peer and return the response. The handshake is finished when
-        `session` is set. Raises `HandshakeRefused`."""
+        """Process bytes received from the other node, and return the bytes to send back.
+        `self.session` is set once the handshake has succeeded. Raises `HandshakeRefused` if it
+        fails."""
         self._buffer += data
         response = b""
         while self.session is None and (body := self._take()) is not None:
@@ -205,7 +218,9 @@ class Handshake:
         return message
 
     def _take(self) -> _Body | None:
-        """Return the peer's next message once it is complete and its MAC is correct."""
+        """Remove the next handshake message from the receive buffer, verify it, and return it
+        decoded. Returns None if it has not fully arrived, and raises `HandshakeRefused` if it is
+        invalid."""
         buffer = self._buffer
         start = bytes(buffer[: len(MAGIC) + 1])
         if not MAGIC.startswith(start[: len(MAGIC)]):

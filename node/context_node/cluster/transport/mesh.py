@@ -1,13 +1,15 @@
 """The connections between the nodes of a cluster.
 
-Each node dials every other node. Its one-way messages and requests use that connection, and the
-responses come back on it.
+Each node opens a connection to every other node. It sends its one-way messages and requests on that
+connection, and the responses come back on the same one.
 
-Invariants: a frame reaches a handler only from a peer that knows the cluster's secret, complete,
-once, and in the order of its lane. Nothing here blocks or grows without a limit. Every task and
-socket belongs to the `Transport` and has ended when `close` returns. While the secret is being
-changed, nodes with the new secret and nodes without it stay connected: each dials with the newest
-secret that both know.
+The transport guarantees that:
+
+- Only nodes that know the cluster's secret can deliver messages.
+- A message arrives whole and at most once. Messages of the same priority stay in order.
+- Sending never blocks, and every queue has a size limit.
+- All tasks and sockets have ended when `Transport.close` returns.
+- Nodes stay connected while the secret is rotated, using the newest secret that both know.
 """
 
 import asyncio
@@ -59,7 +61,7 @@ class Absence(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Link:
-    """A peer to stay connected to."""
+    """The address and connection state of another node that this node keeps a connection to."""
 
     host: str
     port: int
@@ -67,16 +69,18 @@ class _Link:
     task: "asyncio.Task[None] | None" = None
     """The task that connects to the peer, and reconnects whenever the connection is lost."""
     connection: PeerConnection | None = None
-    """The newest established connection."""
+    """The most recent connection to this peer, which may have closed since. None until the first
+    attempt succeeds."""
     retired: PeerConnection | None = None
-    """The previous connection, which may still receive responses."""
+    """The previous connection to this peer, after a rotation of the cluster's secret has replaced
+    it. It stays open until its pending requests are answered."""
     absence: Absence = field(default_factory=Absence)
     """Why the connection to this peer last failed."""
     outdated: "asyncio.Future[None]" = field(
         default_factory=lambda: asyncio.get_running_loop().create_future()
     )
-    """Completed to request a new connection during a rotation of the cluster's secret, when the
-    peer may know a newer secret than the current connection uses."""
+    """Resolve this future to make the node reconnect to this peer with the newest cluster secret.
+    This is used while the secret is being rotated."""
 
     def renew(self) -> None:
         """Ask for the connection to this peer to be replaced by one that uses the newest cluster
@@ -86,18 +90,16 @@ class _Link:
 
 
 class Transport:
-    """The connections of one node. All callbacks run on the event loop that uses it.
+    """Manages one node's connections to the other nodes. Its callbacks run on the event loop.
 
-    - `on_message(peer, payload)` receives one-way messages. If it raises, the loop's exception
-      handler is called and the connection closed.
-    - `await on_request(peer, payload)` returns the response. Its exceptions become `PeerRefused` at
-      the peer. It continues if the peer disconnects, because its effects may be needed; `close`
-      cancels it.
-    - `on_peer(node, connected)` reports changes of outgoing connections, until `close`.
-    - `tls`: if set, all connections use TLS with certificates on both ends, in addition to the
-      handshake by secret.
+    - `on_message(peer, payload)` receives one-way messages. If it raises, the error goes to the
+      loop's exception handler and the connection is closed.
+    - `await on_request(peer, payload)` returns the response to a request. If it raises, the caller
+      gets `PeerRefused`. It keeps running if the caller disconnects, but `close` cancels it.
+    - `on_peer(node, connected)` is called when an outgoing connection opens or closes.
 
-    Call `take_secrets` when `secrets` have changed.
+    Nodes authenticate each other with the shared `secrets`. Call `take_secrets` when those change.
+    If `tls` is given, connections also use mutual TLS.
     """
 
     def __init__(
@@ -130,18 +132,23 @@ class Transport:
     # --- connections --------------------------------------------------------------------------
 
     async def listen(self, host: str, port: int) -> int:
-        """Accept connections. Port 0 chooses a free port on the host's first address. Returns the
-        port. Raises `OSError`."""
+        """Start accepting connections from other nodes, and return the port. Pass port 0 to pick a
+        free one. Raises `OSError` if the address cannot be used."""
         tls = self._tls_options(self._tls.listening if self._tls is not None else None)
         self._server = await asyncio.get_running_loop().create_server(
             self._incoming, host, port, **tls
         )
+        # A host with several addresses gets a socket for each. The port is that of the first.
         return int(self._server.sockets[0].getsockname()[1])
 
     def connect(self, node: int, host: str, port: int, store: str) -> None:
-        """Stay connected to a node until `forget`, reconnecting with backoff. `store` is the UUID
-        that the node's data directory must have, or empty for any. Calling this again with another
-        address or UUID replaces the connection."""
+        """Connect to a node in the background, and reconnect whenever needed until `forget` is
+        called.
+
+        To make sure that the right node answers, pass the UUID of its data directory as `store`. An
+        empty string skips that check. Calling this again with a different address or UUID replaces
+        the connection.
+        """
         link = self._links.get(node)
         if self._is_closing or (
             link is not None and (link.host, link.port, link.store) == (host, port, store)
@@ -178,8 +185,9 @@ class Transport:
         return link.connection
 
     def take_secrets(self) -> None:
-        """Apply changed secrets: close connections whose secret is no longer accepted, and replace
-        the others by connections with the newest secret."""
+        """Update the connections after the cluster's shared secrets have been rotated. Connections
+        that use a revoked secret are closed, and the others are re-established with the newest
+        secret."""
         accepted = self._secrets.keys(ROOT)
         for connection in tuple(self._open):
             if not set(connection.roots) <= set(accepted):
@@ -190,9 +198,11 @@ class Transport:
     # --- messages and requests ----------------------------------------------------------------
 
     def send(self, node: int, payload: bytes, *, bulk: bool = False) -> bool:
-        """Send a one-way message, after all others if `bulk`. Never blocks. Returns False if the
-        message was dropped: the node is not connected, its queue is full, or the payload exceeds
-        `frame_bytes_max`."""
+        """Queue a one-way message to a node, without blocking. `bulk` lowers its priority.
+
+        Returns False if the message was dropped, because the node is not connected, the send queue
+        is full, or the message is too large.
+        """
         connection = self._connection(node)
         if connection is not None and connection.put(Kind.MESSAGE, payload, bulk):
             return True
@@ -270,8 +280,12 @@ class Transport:
             retry += 1
 
     async def _hold(self, link: _Link, connection: PeerConnection) -> PeerConnection:
-        """Wait until the connection to a peer is lost, and return it. When the secret is rotated, a
-        new connection takes over before the old one closes, so that no message is lost."""
+        """Wait until this node loses its connection to a peer, and return the connection that was
+        lost.
+
+        If the cluster's secret is rotated in the meantime, this replaces `connection` with one that
+        uses the new secret, without losing messages, and goes on waiting.
+        """
         while True:
             # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.
             await asyncio.wait(
@@ -293,7 +307,9 @@ class Transport:
             connection = newer
 
     async def _dial(self, host: str, port: int, store: str) -> PeerConnection:
-        """Connect with the newest secret that the peer knows too. Raises `PeerUnavailable`."""
+        """Open an authenticated connection to another node, trying the cluster's secrets from
+        newest to oldest. `store` is the UUID that the node's data directory must have, or empty for
+        any. Raises `PeerUnavailable` on failure."""
         *newer, oldest = self._secrets.keys(ROOT)
         for root in newer:
             try:
@@ -303,8 +319,9 @@ class Transport:
         return await self._dial_by(oldest, host, port, store)
 
     async def _dial_by(self, root: bytes, host: str, port: int, store: str) -> PeerConnection:
-        """Connect and authenticate with `root`, the key of one cluster secret. Raises
-        `PeerUnavailable`."""
+        """Open a connection to another node, and authenticate with the key `root`, which is derived
+        from one of the cluster's secrets. `store` is the UUID that the node's data directory must
+        have, or empty for any. Raises `PeerUnavailable` on failure."""
         if self._is_closing:
             raise PeerUnavailable("this node is closing its connections")
         connection = self._new_connection((root,), store)
@@ -380,9 +397,12 @@ class Transport:
         return connection
 
     def _compare_secrets(self, connection: PeerConnection) -> None:
-        """Reconnect to a peer if it has just connected to this node with a different cluster secret
-        than this node uses towards it. During a rotation, that is a sign that the peer has received
-        the new secret."""
+        """Detect that a peer has received a rotated cluster secret, and reconnect to it with the
+        new secret.
+
+        The sign is that the peer's incoming `connection` uses a different secret than this node's
+        outgoing connection to it.
+        """
         link = self._links.get(connection.peer.node) if connection.peer is not None else None
         if (
             link is not None
@@ -449,8 +469,8 @@ class Transport:
         self._is_closing = True
         if self._server is not None:
             self._server.close()
-            # The sockets accepted last become connections within two turns. They must be closed
-            # too.
+            # A socket that was just accepted takes up to two event loop iterations to become a
+            # connection. Wait for those, so that they are closed too.
             for _ in range(3):
                 await asyncio.sleep(0)
         for node in tuple(self._links):

@@ -34,11 +34,12 @@ BUSY_EVERY_S = 0.1
 because each change may make the next one possible."""
 
 POLL_EVERY_S = 0.5
-"""The pause between balancing rounds while replica moves are under way or blocked."""
+"""How many seconds the balancer waits before it checks the cluster again, while replica moves are
+under way or blocked."""
 
 IDLE_EVERY_S = 30.0
-"""The pause between balancing rounds while there is nothing to do. It is long, because each round
-asks every node about all its replicas."""
+"""How many seconds the balancer waits before it checks the cluster again, when there is nothing to
+move. The wait is long because each check queries every node about all its replicas."""
 
 
 class ShardAdmin(Protocol):
@@ -101,13 +102,19 @@ async def turn(
     only_needed: bool = False,
     repair_after_s: float = 0.0,
 ) -> PlacementPlan | None:
-    """Run one round of balancing: read the cluster's state, plan moves of replicas and leaders, and
-    request them. Returns the plan, or None if the state cannot be read. Failed requests are only
-    logged.
+    """Run one round of balancing: read the cluster's state, plan which replicas and leaders to
+    move, and request those changes.
 
-    `report` is called with a description of each change. With `only_needed`, no replica moves just
-    to even out the load. The replicas of a node that is unreachable for `repair_after_s` are
-    rebuilt on other nodes; 0 turns that off.
+    Returns the plan, or None if the cluster's state could not be read. A change that fails is
+    logged and left for a later round.
+
+    Args:
+        admin: The cluster's admin API.
+        moves_max: The maximum number of replica moves under way at once.
+        report: Called with a description of each change.
+        only_needed: Leave healthy shards alone, even if the load is uneven.
+        repair_after_s: Rebuild a node's replicas elsewhere once it has been unreachable for this
+            long. 0 means never.
     """
     try:
         view = await admin.get_cluster()
@@ -143,8 +150,9 @@ async def turn(
 
 
 def shards_in_need(view: ClusterView) -> set[int]:
-    """Return the shards whose replicas must change even if balancing is off: a replica is missing,
-    broken, surplus or on a draining node, or a move has already begun."""
+    """Return the shards whose replicas have to change for reasons other than evening out the load.
+    Examples are a shard with too few or too many replicas, a corrupt replica, a replica on a
+    draining node, and a half-finished move."""
     usable = {node.number for node in view.nodes if not node.draining}
     alive = sum(node.is_alive for node in view.nodes if node.number in usable)
     wanted = min(view.replication_factor, largest_odd(alive))
@@ -164,7 +172,8 @@ def shards_in_need(view: ClusterView) -> set[int]:
 
 
 async def take(admin: ShardAdmin, step: Step) -> None:
-    """Carry out one step of a placement plan through the admin API."""
+    """Carry out one planned change to a shard, such as adding a replica or moving its leader,
+    through the admin API."""
     match step:
         case AddLearner():
             await admin.add_learner(step.shard, step.node)

@@ -3,8 +3,10 @@
     async with AdminClient("http://127.0.0.1:4000", key) as admin:
         view = await admin.get_cluster()
 
-A failed call raises `AdminError` with the node's message. Oversized responses are rejected to
-protect the operator, because users can run any image in the pods that it calls.
+A failed call raises `AdminError` with the node's message.
+
+The Kubernetes operator uses this client to call pods that may run any image that a user chose. The
+client therefore does not trust responses, and rejects oversized ones.
 """
 
 import ssl
@@ -37,13 +39,13 @@ asks all nodes at once, and holds their responses in memory."""
 ADVICE = "This is not a Context Store node: check the URL, or on Kubernetes the image of the pods."
 
 MESSAGE_CHARS_MAX = 1000
-"""Maximum length of a node's error message. The operator copies it to a resource's status, whose
-size is limited."""
+"""Error messages from a node are cut to this many characters. The operator copies them into the
+status of a Kubernetes resource, which has a size limit."""
 
 
 class AdminError(Exception):
-    """The node refused the request or cannot be reached. The message is for users. `status` is the
-    HTTP status, or 0 without a response."""
+    """A call to the admin API was refused, or the node could not be reached. The message can be
+    shown to users. `status` is the HTTP status code, or 0 if there was no response."""
 
     def __init__(self, message: str, status: int = 0) -> None:
         super().__init__(message)
@@ -77,13 +79,18 @@ class _PoliciesResponse(msgspec.Struct, frozen=True):
 
 
 class AdminClient:
-    """A client that manages a cluster through the admin API of any one node. Create it in a running
-    event loop and call `close` at the end. A failed call raises `AdminError`, and is not retried.
+    """A client that manages a cluster through the admin API of any one node.
 
-    `url` is the node's, with or without `/v1`. `key` is an API key with the scope `admin`, or None
-    if the node needs none. `timeout_s` limits each request. `tls` replaces the system's trusted
-    certificates. `epoch` is a fencing token, or 0 for none: nodes reject changes to the cluster
-    once they have seen a higher token, which locks out an operator that was replaced.
+    Create it in a running event loop, and call `close` at the end. A failed call raises
+    `AdminError`, and is not retried.
+
+    Args:
+        url: The node's URL, with or without `/v1`.
+        key: An API key with the scope `admin`, or None if the node needs none.
+        epoch: A fencing token, or 0 for none. Nodes reject this client's changes once they have
+            seen a higher token, which locks out an operator that has been replaced.
+        timeout_s: The timeout of each request.
+        tls: How to verify the node's certificate, if not with the system's trusted certificates.
     """
 
     def __init__(
@@ -131,8 +138,9 @@ class AdminClient:
         await self._request("POST", "/cluster", {"cluster_id": cluster_id})
 
     async def cancel_restore(self) -> list[tuple[str, bool]]:
-        """Cancel the restore of a backup. Returns a pair for each shard: the backup that was last
-        being restored into it, and whether that restore is still running."""
+        """Cancel the restore of a backup, and return each shard's resulting status as (id of the
+        backup, whether the restore is still running). The id is empty if the shard was never
+        restored."""
         found = self._parse(_RestoreResponse, await self._request("DELETE", "/cluster/restore"))
         return [(one.backup, one.is_running) for one in found.shards]
 
@@ -164,7 +172,8 @@ class AdminClient:
     async def change_members(
         self, shard: int, promote: tuple[int, ...], remove: tuple[int, ...]
     ) -> None:
-        """Promote and remove replicas of a shard, given by their ids, in one membership change."""
+        """Change a shard's Raft membership in one atomic step: make the learners in `promote`
+        voters, and remove the replicas in `remove`. Both hold replica ids."""
         await self._step(
             "POST", f"/cluster/shards/{shard}/members", {"promote": promote, "remove": remove}
         )
@@ -192,13 +201,15 @@ class AdminClient:
         await self._step("PATCH", "/cluster", {"replication_factor": factor})
 
     def set_epoch(self, epoch: int) -> None:
-        """Set the fencing token that is sent with further changes. Nodes reject a token older than
-        the newest they have seen."""
+        """Set the fencing token that this client sends with each change to the cluster. Nodes
+        reject a token lower than the highest they have seen, which locks out an operator that has
+        been replaced."""
         self._epoch = {"epoch": epoch}
 
     async def raise_level(self, level: int) -> None:
-        """Finalize an upgrade by enabling the features up to `level` on all nodes. Afterwards the
-        cluster cannot be rolled back to a version without them."""
+        """Finalize an upgrade by letting the cluster use the new release's Raft log commands.
+        `level` is the version of the command set to enable. Afterwards, nodes cannot be rolled back
+        to a release that lacks those commands."""
         await self._step("PATCH", "/cluster", {"feature_level": level})
 
     async def compare(self, shard: int) -> ShardComparison:

@@ -20,9 +20,15 @@ from context_node.control.placement.model import ClusterInfo, NodeInfo, ReplicaI
 
 
 class ReplicaView(msgspec.Struct, frozen=True):
-    """One replica of a shard, as the shard's leader sees it. Without a leader, `match_index` is 0
-    and `is_caught_up` is false. `is_missing`: its node is ready but does not have the replica.
-    `is_corrupt`: its database is damaged. Both kinds are replaced."""
+    """One replica of a shard, as the shard's leader sees it.
+
+    - `match_index`: the last Raft log index that the replica has, or 0 if there is no leader.
+    - `is_caught_up`: whether the replica is up to date. False if there is no leader.
+    - `is_missing`: whether the replica's node is ready but does not have the replica.
+    - `is_corrupt`: whether the replica's database is damaged.
+
+    The cluster replaces missing and corrupt replicas.
+    """
 
     replica_id: int
     node: int
@@ -39,8 +45,8 @@ class ReplicaView(msgspec.Struct, frozen=True):
 
 
 class ShardView(msgspec.Struct, frozen=True):
-    """One shard. `leader` is the number of the node that leads it, or null. `lag` is the number of
-    log entries that the slowest voter is behind."""
+    """The Raft status of one shard. `leader` is the number of the node that leads it, or null.
+    `lag` is the number of log entries by which the slowest voting replica trails the leader."""
 
     shard: int
     is_system: bool
@@ -53,9 +59,12 @@ class ShardView(msgspec.Struct, frozen=True):
 
 
 class ArchiveView(msgspec.Struct, frozen=True):
-    """The messages that still have to be copied to the Postgres archive: their number, their bytes,
-    and the age of the oldest in seconds. Covers the whole cluster, or the shards that one node
-    leads. `is_late` is true if the bytes exceed the setting `archive_lag_warn_bytes`."""
+    """The backlog of messages that still have to be copied to the Postgres archive, for one node or
+    for the whole cluster.
+
+    `lag_messages` and `lag_bytes` give its size, and `lag_s` is the age of its oldest message in
+    seconds. `is_late` is true if `lag_bytes` exceeds the setting `archive_lag_warn_bytes`.
+    """
 
     is_late: bool
     lag_messages: int
@@ -64,8 +73,8 @@ class ArchiveView(msgspec.Struct, frozen=True):
 
 
 class BackupView(msgspec.Struct, frozen=True):
-    """A complete backup. It has all writes that were acknowledged before `started_at`. `bytes` is
-    its size in the destination."""
+    """A completed backup. It contains all writes that were acknowledged before `started_at`.
+    `bytes` is the size of the stored backup."""
 
     name: str
     started_at: str
@@ -156,9 +165,13 @@ class ClusterView(msgspec.Struct, frozen=True):
 
 
 class SelfView(msgspec.Struct, frozen=True):
-    """The node that responded. `state` is `starting`, `waiting` (it waits to join or start a
-    cluster) or `member`. Without a cluster, `number` is 0 and `cluster_id` is empty. `reason` says
-    why the node is not ready. `configured_cluster_id` is its setting `cluster_id`, or empty."""
+    """The identity and status of the node that handled the request.
+
+    - `state`: `starting`, `waiting` (to join or found a cluster) or `member`.
+    - `number` and `cluster_id`: 0 and empty until the node belongs to a cluster.
+    - `reason`: why the node is not ready, if it is not.
+    - `configured_cluster_id`: the node's setting `cluster_id`, or empty if it is not set.
+    """
 
     name: str
     number: int
@@ -175,9 +188,12 @@ class SelfView(msgspec.Struct, frozen=True):
 
 
 class NodePolicies(msgspec.Struct, frozen=True):
-    """Which named policies a node has loaded. `policies` maps each name to the policy's generation
-    (its version number) in the node's least up-to-date shard, or to 0 if a shard lacks the policy.
-    `is_alive` says whether the node responded."""
+    """How far the named policies have been rolled out on one node.
+
+    Each replica on the node has its own copy of each policy. `policies` maps a policy's name to the
+    oldest generation (version number) among those copies, or to 0 if a replica has no copy.
+    `is_alive` says whether the node responded.
+    """
 
     node: int
     name: str
@@ -185,8 +201,8 @@ class NodePolicies(msgspec.Struct, frozen=True):
     replicas: int
     policies: dict[str, int]
     errors: dict[str, str] = {}
-    """The error of each policy whose last model or webhook call on this node failed, by policy
-    name."""
+    """A policy may call a model or a webhook, for example to summarize a chat. For each policy
+    whose last such call from this node failed, this maps its name to the error."""
 
 
 class ReplicaDigest(msgspec.Struct, frozen=True):
@@ -198,8 +214,8 @@ class ReplicaDigest(msgspec.Struct, frozen=True):
 
 
 class ShardComparison(msgspec.Struct, frozen=True):
-    """The replicas of a shard, compared at log index `index`. `is_equal`: all replicas that
-    responded have the same state."""
+    """The result of checking whether a shard's replicas hold the same data. `index` is the Raft log
+    index at which they were compared. `is_equal` is true if all replicas that responded agree."""
 
     shard: int
     index: int
@@ -270,8 +286,9 @@ def lost_nodes(view: ClusterView, after_s: float) -> set[int]:
 
 
 def repaired_nodes(view: ClusterView, after_s: float) -> set[int]:
-    """Return the nodes whose replicas should be replaced: those unreachable for `after_s`, provided
-    that the live nodes can take all their replicas."""
+    """Return the numbers of the dead nodes whose replicas should be rebuilt elsewhere. A node
+    counts as dead once it has been unreachable for `after_s` seconds. The set is empty if the live
+    nodes could not take over all of those replicas."""
     lost = lost_nodes(view, after_s)
     return lost if lost and can_replace(cluster_info(view), lost) else set()
 

@@ -29,9 +29,9 @@ class NodeCondition(StrEnum):
     REPLICA_DIVERGED = "replica_diverged"
     """The state of a replica on this node differs from the shard's other replicas."""
     DATA_CORRUPT = "data_corrupt"
-    """Files of a replica are damaged, and it has not been replaced yet."""
+    """One of the node's replicas has damaged files, and has not been replaced yet."""
     REPLICA_STOPPED = "replica_stopped"
-    """A replica has stopped because of a fault."""
+    """One of the node's replicas has stopped running because of an error."""
     FILE_CORRUPT = "file_corrupt"
     """The node has found that a file attached to a message is corrupt or lost, and has no other
     copy."""
@@ -44,7 +44,8 @@ class NodeCondition(StrEnum):
     CLOCK_SKEW = "clock_skew"
     """The node's clock differs from the clocks of most other nodes."""
     FUTURE_TIMESTAMPS = "future_timestamps"
-    """A shard holds a timestamp that is ahead of the node's clock."""
+    """A shard on this node holds a timestamp that lies in the future, according to the node's
+    clock."""
     CERTIFICATE_EXPIRING = "certificate_expiring"
     """The node's certificate expires soon or has expired."""
     MACHINE_MAJORITY = "machine_majority"
@@ -62,7 +63,7 @@ ABSENT = frozenset(
         NodeCondition.UNREACHABLE,
     )
 )
-"""The conditions in which a node may be unable to respond."""
+"""The health problems that may keep a node from responding at all."""
 
 MISSING = frozenset(
     (
@@ -105,11 +106,12 @@ QUORUM_LOST, RESTORING, UNDER_REPLICATED = (
     "a-restore-is-not-complete",
     "shards-are-under-replicated",
 )
-"""The runbook sections for problems of the whole cluster rather than of one node."""
+"""The anchors of the troubleshooting guide's sections on problems that affect the whole cluster
+rather than one node."""
 
 
 class Readiness(NamedTuple):
-    """Whether a node serves, and the reason as a sentence if it does not."""
+    """Whether a node is ready to serve requests and, if it is not, a sentence that says why."""
 
     is_ready: bool
     reason: str

@@ -40,7 +40,8 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
         "machines {} each hold a majority of some shards, with {}",
     ),
 }
-"""The phrase that describes each node condition, in the singular and the plural."""
+"""The wording for each health problem in the cluster's one-line summary, as (template for one node,
+template for several nodes)."""
 
 _SERVICE_PHRASES = {
     OutsideService.FILES: "the bucket of files is not healthy",
@@ -62,8 +63,8 @@ _ARCHIVE_PHRASES = {
     "not_everywhere": "some nodes have no archive",
     **dict.fromkeys(("unreachable", "stopped"), "the archive is unreachable"),
 }
-"""A short phrase for each common cause of an archive failure. Other causes get a general phrase,
-and the status gives their details separately."""
+"""The wording for each common failure of the Postgres archive in the cluster's one-line summary. A
+failure that is not listed is shown as "the archive is not healthy"."""
 
 
 def headline(view: ClusterView) -> str:
@@ -102,7 +103,8 @@ def _state(view: ClusterView) -> str:
 
 
 def _by_condition(view: ClusterView) -> dict[NodeCondition, list[NodeView]]:
-    """Group the nodes by their conditions, the worst condition first."""
+    """Map each current health problem to the nodes that have it, with the most severe problem
+    first."""
     found = {
         condition: [node for node in view.nodes if condition in node.conditions]
         for condition in NodeCondition
@@ -115,7 +117,8 @@ def _failing(view: ClusterView) -> list[OutsideService]:
 
 
 def _is_beginning(view: ClusterView) -> bool:
-    """Whether shards have no leader only because nodes are starting."""
+    """Return whether the cluster is still starting up, so that shards without a leader are no cause
+    for alarm."""
     is_any_absent = any(ABSENT.intersection(node.conditions) for node in view.nodes)
     return view.shards_leaderless > 0 and not is_any_absent and any(map(_is_starting, view.nodes))
 
@@ -199,7 +202,8 @@ def is_healthy(view: ClusterView) -> bool:
 
 
 def sections(view: ClusterView) -> list[str]:
-    """Return the runbook sections for the cluster's current problems, the worst first."""
+    """Return the anchors of the troubleshooting guide's sections that apply to the cluster's
+    current problems, most severe first."""
     if not view.nodes or _is_beginning(view):
         return []
     found = [conditions.QUORUM_LOST] if view.shards_leaderless else []

@@ -75,8 +75,12 @@ class ServiceHealth:
 
 
 def combined_services(nodes: Mapping[str, Mapping[str, ServiceView]]) -> dict[str, ServiceView]:
-    """Combine the live nodes' reports, given by node name, into the worst state of each service. A
-    service that is configured on only some nodes counts as unhealthy."""
+    """Combine the nodes' reports on external services, such as Postgres, into one health status per
+    service. `nodes` has the form `{node name: {service name: health}}`.
+
+    The worst report wins. A service that is configured on only some of the nodes counts as
+    unhealthy.
+    """
     combined: dict[str, ServiceView] = {}
     for service in OutsideService:
         if not (views := [own[service] for own in nodes.values() if service in own]):

@@ -1,6 +1,7 @@
-"""Plans where replicas and leaders belong. Pure; `admin/balancer.py` carries out the plans.
+"""Plans which nodes should hold and lead each shard.
 
-    plan(cluster, moves_max=4).steps  # model.Step: the steps that may be taken now
+    plan(cluster, moves_max=4).steps  # the changes that are safe to make now
 
-It imports nothing else of `context_node`, so that the operator can use it without the node.
+This package does no I/O, and leaves it to `admin/balancer.py` to carry out the plans. It imports
+nothing else from `context_node`, so that the Kubernetes operator can use it on its own.
 """

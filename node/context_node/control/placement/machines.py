@@ -14,8 +14,8 @@ TOLERANT_VOTERS_MIN = 3
 
 
 def machine_of(node: NodeInfo) -> str:
-    """Return a string that is equal for nodes on the same machine. A node whose machine is unknown
-    gets a unique string."""
+    """Return a key for grouping nodes by the machine that they run on. A node whose machine is
+    unknown gets a key of its own."""
     return f"machine {node.machine}" if node.machine else f"node {node.number}"
 
 
@@ -29,7 +29,8 @@ def zones_of(nodes: Collection[NodeInfo]) -> dict[int, str]:
 
 
 def is_fatal(held: int, voters: int) -> bool:
-    """Whether a shard with `voters` loses its majority when `held` of them fail."""
+    """Return whether a shard that has `voters` voting replicas loses its quorum if `held` of them
+    fail."""
     return 2 * held >= voters
 
 
@@ -40,15 +41,19 @@ def survives_any(domains: Sequence[str]) -> bool:
 
 
 def can_spread(domains: Iterable[str], voters: int) -> bool:
-    """Return whether this many voters can be placed so that no failure domain holds a majority.
-    `domains` lists each node's machine or zone."""
+    """Return whether a shard with `voters` voting replicas can be placed so that no single machine
+    (or zone) holds a majority of them. `domains` has the machine (or zone) of each available
+    node."""
     return sum(min(nodes, voters // 2) for nodes in Counter(domains).values()) >= voters
 
 
 def can_replace(cluster: ClusterInfo, lost: Collection[int]) -> bool:
-    """Return whether the live nodes can take all replicas of the `lost` nodes, so that every shard
-    keeps its number of voters and no machine gets a majority. A cluster on a single machine only
-    needs enough nodes."""
+    """Return whether the cluster has enough healthy nodes to take over the replicas of the `lost`
+    nodes.
+
+    Every shard must keep its full number of replicas. Unless the whole cluster runs on one machine,
+    no machine may end up with a majority of a shard's replicas.
+    """
     takers = [
         machine_of(node)
         for node in cluster.nodes

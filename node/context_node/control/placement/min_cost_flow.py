@@ -1,20 +1,20 @@
 """Assigns the shards' replicas or leaders to nodes, as evenly as possible and with the fewest
 moves.
 
-Each shard is a `Demand`: how many nodes it needs, and the cost of moving to each candidate. The
-result is deterministic, and optimal for these goals in order of priority:
+The input is one `Demand` per shard, which says how many nodes the shard needs and what it would
+cost to move it to each. The result is deterministic, and optimal for these goals in order of
+priority:
 
 1. Each shard is spread evenly over the zones, then over the machines.
 2. All shards together are spread evenly over the nodes.
-3. The total cost is the lowest.
+3. The total cost of the moves is as low as possible.
 
-Evenness is measured as a sum of squares, so counts differ by at most one where possible. Each move
-towards the optimum lowers the remaining cost, so a caller that plans again after each move
-finishes.
+Unevenness is measured as a sum of squares, so counts differ by at most one where possible. Every
+move lowers the remaining cost, so a caller that plans again after each move cannot go in circles.
 
-The method is a minimum-cost flow from each demand through zones and machines to the nodes. It
-starts with a greedy choice and cancels negative cycles of the residual graph until there are none
-(Klein 1967; Ahuja, Magnanti, Orlin, "Network Flows", 9.6; convex costs as in 14.3).
+The problem is solved as a minimum-cost flow. The solver starts from a greedy assignment and
+improves it by cycle cancelling (Klein 1967; Ahuja, Magnanti, Orlin, "Network Flows", 9.6, with
+convex costs as in 14.3).
 """
 
 from collections import Counter
@@ -24,28 +24,36 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """A shard's request for `size` distinct nodes to hold its replicas or its leader. The `fixed`
-    nodes are always included. The rest are chosen from the keys of `costs`, of which there must be
-    enough."""
+    """One shard's input to the placement solver: how many nodes it needs (`size`), and which ones
+    it may get.
+
+    The solver always includes the `fixed` nodes, and picks the rest from the candidates in `costs`.
+    Together they must offer at least `size` nodes.
+    """
 
     size: int
     costs: Mapping[int, int]
-    """Maps each candidate node to the number of changes needed to put the replica or leader there,
-    0 if it is there already. Nodes in `fixed` must not appear here."""
+    """The cost of placing this shard on each candidate node, by node number. The cost is the number
+    of changes that the move would take, so it is 0 where the shard already is. Nodes listed in
+    `fixed` must be left out."""
     fixed: tuple[int, ...] = ()
-    """The nodes that must keep their replica of the shard, such as dead nodes that may return. They
-    count when the shard is spread over zones and machines, but not when the number of replicas per
-    node is evened out."""
+    """The nodes that must keep their replica of the shard, such as dead nodes that may come back.
+    The solver includes them in its result, but ignores these replicas when it evens out the load
+    between nodes."""
 
 
 def spread(
     demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
 ) -> list[tuple[int, ...]]:
     """Choose nodes for the shards' replicas or leaders, as evenly as possible and with the fewest
-    moves. Each demand describes one shard, and gets a sorted tuple of node numbers in the result.
+    moves.
 
-    `zones` maps every node to its zone. `machines` maps nodes to their machines, each of which lies
-    in one zone. A node that is not in `machines` has a machine of its own.
+    `demands` has the requirements of each shard. Returns the chosen node numbers for each shard, as
+    sorted tuples in the same order.
+
+    `zones` maps every node to its availability zone, and `machines` maps nodes to their machines. A
+    machine must not span zones. A node that is not in `machines` counts as having a machine of its
+    own.
     """
     flow = _Flow(demands, zones, machines)
     while cycles := _negative_cycles(flow.vertices, flow.residual()):
@@ -59,12 +67,8 @@ def spread(
 
 
 class _Flow:
-    """The graph of the minimum-cost flow problem that assigns shards to cluster nodes.
-
-    Vertex 0 is the sink, followed by one vertex per cluster node. Each shard (`Demand`) then has a
-    block of vertices: first its source, called the hub, then one per zone, and one per machine that
-    runs several nodes.
-    """
+    """The graph of the minimum-cost flow problem that assigns shards to nodes. One unit of flow is
+    one replica. It runs from its shard through a zone and a machine to a node."""
 
     def __init__(
         self, demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
@@ -74,7 +78,8 @@ class _Flow:
         shared = sorted(name for name, nodes in Counter(machines.values()).items() if nodes > 1)
         names = sorted(set(zones.values()))
         self._domains = {node: [1 + names.index(zone)] for node, zone in zones.items()}
-        """The failure domains of each node: its zone, then its machine if other nodes share it."""
+        """For each node, the numeric ids of the failure domains that it belongs to: its zone,
+        followed by its machine if other nodes run on that machine too."""
         self._parents = [0] * (1 + len(names) + len(shared))
         for node, machine in machines.items():
             if machine in shared:
@@ -83,6 +88,8 @@ class _Flow:
                 self._domains[node].append(domain)
         self._width = len(self._parents)
         self._vertex_by_node = {node: at for at, node in enumerate(self._nodes, start=1)}
+        # Vertex 0 is the sink, followed by one vertex per node. Each shard then has a block of
+        # vertices: its source (the hub), one per zone, and one per machine that runs several nodes.
         self.vertices = 1 + len(self._nodes) + len(demands) * self._width
         # One unit of each kind of evenness outweighs all of the next kind together.
         units = sum(demand.size for demand in demands)

@@ -17,7 +17,7 @@ class NodeInfo:
     draining: bool = False
     """Whether all replicas must move off the node."""
     name: str = ""
-    """The node's name, which is used only in messages."""
+    """The node's name, which the planner uses only in its explanations for users."""
     machine: str = ""
     """The machine that the node runs on. If empty, the node is assumed to have a machine of its
     own."""
@@ -77,15 +77,15 @@ class Promote:
 
     shard: int
     replica_ids: tuple[int, ...]
-    """The learners to promote."""
+    """The ids of the non-voting replicas that become voters in this change."""
     removes: tuple[int, ...]
-    """The voters to remove."""
+    """The ids of the voting replicas that leave the shard in this change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """A planned change that removes a non-voting replica from a shard. Voters are removed with
-    `Promote`."""
+    """A planned change that removes a non-voting replica from a shard. Removing a voter is planned
+    as a `Promote` step instead, through its `removes` field."""
 
     shard: int
     replica_id: int
@@ -93,7 +93,7 @@ class Remove:
 
 @dataclass(frozen=True, slots=True)
 class TransferLeader:
-    """Transfer the shard's leadership to its voter on a node."""
+    """A planned change that makes the node `to_node` the leader of a shard."""
 
     shard: int
     to_node: int
@@ -110,7 +110,7 @@ class PlacementPlan:
     """The changes to replicas and leaders that are safe now. The caller may make all or some of
     them, in any order."""
     moves_left: int
-    """How many replicas still have to be added or promoted, including those under way. Leadership
-    transfers are not counted."""
+    """How many replicas still have to be created or promoted to voters before the cluster is
+    balanced. This includes moves that are under way, but not transfers of leadership."""
     blocked: tuple[str, ...]
     """Messages for users that explain why some replicas cannot be added or moved now."""

@@ -1,20 +1,25 @@
 """Plans which nodes should hold and lead each shard, and the next safe steps to get there.
 
-A step adds, promotes or removes replicas, or transfers leadership. A plan depends only on the
-cluster's current state. The nodes, the command line and the operator all use this planner.
+A step adds, promotes or removes replicas, or transfers leadership. The caller carries out the steps
+and plans again, until none are left. A plan depends only on the cluster's current state. The nodes,
+the command line and the operator all use this planner.
 
-- A plan has at most one step for each shard. Each step is safe regardless of the others.
-- A shard is left alone while it lacks a live leader or majority, is in joint consensus, or has a
-  learner that is catching up. In the last case, a learner on a dead node is still removed.
-- A change of voters never removes the leader, and leaves a live majority. It never reduces the
-  live voters below the wanted number.
-- A shard that can survive the loss of any machine, both now and in its target placement, can
-  also do so after each change of voters.
-- A broken replica is removed first, if a live majority remains, and is then replaced.
-- A node never has two replicas of a shard. A dead node keeps its voters unless it is draining.
-- Repeated planning finishes. Each change of replicas gets closer to the target placement
-  (`min_cost_flow.py`), which does not depend on leaders. Each transfer in between moves a leader
-  to a better node (`_leader_costs`) or evens out the leaders.
+The planner follows these safety rules:
+
+- A plan has at most one step for each shard, and its steps are independent of each other.
+- A shard without a live leader and a quorum is left alone.
+- A shard gets no new step during a membership change.
+- While a new replica is catching up, only dead learners and broken replicas are removed.
+- A membership change never removes the leader, and always leaves a live majority.
+- A move never reduces a shard's live voters below the wanted number.
+- If a shard can survive losing any one machine before and after a move, it can during it too.
+- A missing or corrupt replica is removed before its replacement is added.
+- A node never has two replicas of the same shard.
+- A dead node keeps its voting replicas unless it is being drained.
+
+Repeated planning always finishes. Every change of replicas gets closer to a target (computed in
+`min_cost_flow.py`) that does not depend on who leads. Every leadership transfer either picks a more
+suitable node or evens out the leaders.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -193,8 +198,11 @@ class _View:
         ]
 
     def _missing_learners(self, shard: ShardInfo) -> list[int]:
-        """Return the nodes that still need a non-voting replica of the system shard, which copies
-        the member list to every node. Returns an empty list for any other shard."""
+        """Return the nodes that still need a non-voting replica of `shard`.
+
+        This applies only to the special shard that stores the cluster's member list, which every
+        node should have a copy of. For any other shard, the result is empty.
+        """
         if not self._is_system(shard):
             return []
         held = (*self._targets[shard.shard], *_node_numbers(_learners(shard)))
@@ -208,8 +216,8 @@ class _View:
         )
 
     def _leavers(self, shard: ShardInfo) -> list[ReplicaInfo]:
-        """Return the shard's voting replicas that are on nodes where the shard should no longer be.
-        Those on dead nodes come first, because the shard loses no working replica with them."""
+        """Return the voting replicas that the shard must lose in order to reach its planned
+        placement. Replicas on dead nodes are listed first, because removing them costs nothing."""
         leavers = (
             voter for voter in _voters(shard) if voter.node not in self._targets[shard.shard]
         )
@@ -232,7 +240,7 @@ class _View:
         return any(voter.node == shard.leader for voter in self._live(_voters(shard)))
 
     def _is_lost(self, shard: ShardInfo, learner: ReplicaInfo) -> bool:
-        """Return whether a non-voting replica should be given up because its node is dead."""
+        """Return whether a non-voting replica should be removed because its node is dead."""
         node = self._nodes[learner.node]
         # Every node keeps a replica of the system shard, so that one waits for its node to return,
         # unless the node is draining.
@@ -327,11 +335,13 @@ class _View:
         return None
 
     def _remove_broken(self, shard: ShardInfo, broken: ReplicaInfo) -> Step | str:
-        """The next step towards the removal of a broken replica, or why there is none."""
+        """Return the next step towards removing a missing or corrupt replica from its shard. If it
+        cannot be removed safely, return a message that says why."""
         if not broken.is_voter:
             return Remove(shard.shard, broken.replica_id)
         others = [voter for voter in _voters(shard) if voter is not broken]
         healthy = [v.node for v in self._live(others) if v.is_caught_up and not v.is_broken]
+        # A membership change never removes the leader, so a healthy replica must lead first.
         if healthy and shard.leader not in healthy:
             return TransferLeader(shard.shard, min(healthy, key=lambda node: self._led[node]))
         if healthy and self._has_majority(others):
@@ -341,13 +351,18 @@ class _View:
     def _change_voters(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], is_last: bool
     ) -> Step | str | None:
-        """Plan a change that promotes the `ready` learners and removes surplus voters. If more
-        learners will follow (`is_last` is false), as many voters join as leave, so that their
-        number stays odd."""
+        """Plan the next step in replacing a shard's old voting replicas with new ones.
+
+        `ready` holds the new replicas that have caught up and can be promoted. `is_last` is true if
+        no more new replicas have to be created. Returns a step, a message if the shard is blocked,
+        or None if there is nothing to do yet.
+        """
         leavers = self._leavers(shard)
         if not leavers and not (ready and is_last):
             return self._stuck(shard)
         followers = [voter for voter in leavers if voter.node != shard.leader]
+        # While more learners will follow, as many voters join as leave, so that their number stays
+        # odd.
         if not is_last:
             return self._swap(shard, ready, followers)
         staying = [
@@ -372,11 +387,14 @@ class _View:
     def _swap(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """Plan a membership change that promotes as many `ready` learners as possible, and removes
-        equally many of the voters in `leavers`. Returns None if there is nothing to swap or every
-        swap would put a majority on one machine, and an explanation if too few live voters would
-        remain."""
+        """Plan a one-for-one exchange of a shard's voters: promote new replicas from `ready`, and
+        remove the same number of old ones from `leavers`.
+
+        Returns the change, or None if no exchange is possible yet. If too few live voters would
+        remain, returns a message that says so.
+        """
         if count := min(len(ready), len(leavers)):
+            # Look for a combination that does not put a majority on one machine.
             for joins, leaves in product(combinations(ready, count), combinations(leavers, count)):
                 if self._keeps_spread(shard, joins, leaves):
                     return self._promote(shard, joins, leaves)
@@ -385,8 +403,8 @@ class _View:
     def _keeps_spread(
         self, shard: ShardInfo, joins: Sequence[ReplicaInfo], leaves: Sequence[ReplicaInfo]
     ) -> bool:
-        """Return whether the voters `joins` can replace `leaves` without making the shard's quorum
-        depend on a single machine."""
+        """Return whether a shard keeps its ability to survive the loss of any one machine, if the
+        replicas in `joins` become voters and those in `leaves` are removed."""
         voters = _voters(shard)
         changed = [*(voter for voter in voters if voter not in leaves), *joins]
         before, best, after = (
@@ -408,8 +426,9 @@ class _View:
     def _promote(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """Plan a change that promotes all `ready` learners and removes as many `leavers` as is
-        safe. Returns the reason if no change is safe."""
+        """Plan a Raft membership change that makes the new replicas in `ready` voters, and removes
+        as many of the old voters in `leavers` as is safe. If no change is safe, return a message
+        that says why."""
         voters = _voters(shard)
         live_min = min(self._wanted(shard), len(self._live(voters)))
         for count in range(len(leavers), -1, -1):
@@ -440,8 +459,12 @@ class _View:
             self._led[step.to_node] += 1
 
     def leader_steps(self, busy: Sequence[int], is_settled: bool) -> list[TransferLeader]:
-        """Plan leadership transfers away from cordoned and draining nodes, skipping the `busy`
-        shards. If no replicas are moving (`is_settled`), also plan transfers for balance."""
+        """Plan which shards should get a different leader.
+
+        Leaders are always moved off cordoned and draining nodes. If `is_settled` says that no
+        replicas are moving, leaders are also spread evenly over the nodes. The shards in `busy` are
+        skipped.
+        """
         steps: list[TransferLeader] = []
         for group in (self._system, self._ordinary):
             led = [shard for shard in group if self._is_led(shard)]
@@ -462,14 +485,14 @@ class _View:
         return must + [step for step in steps if step not in must] if is_settled else must
 
     def _leader_costs(self, shard: ShardInfo) -> Mapping[int, int]:
-        """Return the nodes that may lead a shard, each with the number of leadership transfers
-        needed: 0 for the current leader, 1 for the others. Replicas that are about to be removed
-        are only a last resort."""
+        """Return the candidates for leading a shard, as `{node number: cost}`. The current leader
+        costs 0 and every other node costs 1, so that the solver avoids needless transfers."""
         able = [
             v.node
             for v in self._live(_voters(shard))
             if self._may_lead(v.node) and (v.is_caught_up or v.node == shard.leader)
         ]
+        # Replicas that are about to be removed are only a last resort.
         staying = [node for node in able if node in self._targets[shard.shard]]
         leading = [voter.node for voter in _voters(shard) if voter.node == shard.leader]
         # Before the last membership change, `_change_voters` moves the leadership to a remaining
@@ -487,9 +510,12 @@ class _View:
 
 
 def system_factor(nodes: Collection[NodeInfo]) -> int:
-    """Return how many voters the shard with the cluster's member list should have, given enough
-    nodes. The answer is five, unless five would put a majority in one machine or zone and three
-    would not."""
+    """Return how many voting replicas the special shard that stores the cluster's member list
+    should have.
+
+    This is normally five. It is three if, on these nodes, three voters could survive the loss of a
+    machine or zone and five could not.
+    """
     staying, zones = [node for node in nodes if not node.draining], zones_of(nodes)
     return max(
         (SYSTEM_VOTERS_MAX, TOLERANT_VOTERS_MIN),

@@ -1,4 +1,5 @@
-"""The shard of a context, which follows from its id and never changes in a cluster."""
+"""Maps a context's id to the shard that stores it. The mapping never changes during a cluster's
+life."""
 
 from functools import lru_cache
 from hashlib import blake2b
@@ -9,8 +10,8 @@ ShardId = NewType("ShardId", int)
 
 @lru_cache(maxsize=16_384)
 def shard_for(context_id: str, count: int) -> ShardId:
-    """Return the shard of a context: the first 8 bytes, big-endian, of BLAKE2b (`digest_size=8`) of
-    its id, modulo the number of shards."""
+    """Return which of `count` shards stores a context. The shard number is the 8-byte BLAKE2b hash
+    of the context's id, read as a big-endian integer, modulo `count`."""
     return ShardId(
         int.from_bytes(blake2b(context_id.encode(), digest_size=8).digest(), "big") % count
     )

@@ -26,17 +26,19 @@ from context_node.control.placement.planner import largest_odd
 from context_node.state.shard.cluster_state import NodeRecord
 
 RESTART_S_MAX = 330.0
-"""How long a silent node that was in a crash loop is shown as restarting, before it is shown as
-unreachable. Kubernetes waits up to five minutes before it starts a container again."""
+"""If a node reports that it is in a crash loop and then stops responding, its status is
+"restarting" for this many seconds, and "unreachable" after that. The value allows for Kubernetes'
+restart delay of up to five minutes."""
 
 
 PARTITIONED_S = 10.0
-"""How long a member must be reachable only from other nodes before that counts as a network
-partition. A member that has just restarted does not connect to all nodes at once."""
+"""If this node cannot reach a member that other nodes can reach, it reports a network partition
+after this many seconds. The delay gives a restarted member time to connect to everyone."""
 
 CHECK_GAP_S_MAX = 5.0
-"""Maximum time that one check adds to a member's downtime. If this process was stalled, it cannot
-know whether the member was down during the stall."""
+"""A node measures how long another node has been down by adding up the time between its periodic
+checks. Each interval is capped at this many seconds, so that a stall of the measuring process is
+not counted as downtime."""
 
 
 class MemberCondition(NamedTuple):
@@ -58,7 +60,8 @@ class MemberAbsence(NamedTuple):
 
 @dataclass(eq=False)
 class MembersWatch:
-    """Tracks the health of all members and shards. `own` returns this node's current problems."""
+    """Tracks the health of all nodes and shards, as seen from this node. The `own` callback returns
+    this node's own problems."""
 
     store: ReplicaStore
     members: Members
@@ -73,7 +76,8 @@ class MembersWatch:
         """For each shard, the number of reachable, up-to-date replicas that its leader last
         reported."""
         self._cut_since: dict[int, float] = {}
-        """For each member that only other nodes can reach, the time when that began."""
+        """The nodes that this node cannot reach although others can, as `{node number: event loop
+        time at which that was first noticed}`."""
         self._unreachable_s: dict[int, float] = {}
         self._looked_at = self._loop.time()
         self.reports.on_led(self._note_replicas)
@@ -122,8 +126,11 @@ class MembersWatch:
         )
 
     def note_links(self) -> None:
-        """Update how long each member has been partitioned or unreachable. Call this regularly."""
+        """Check the connections to all other nodes, and update how long each disconnected node has
+        been out of reach. Call this regularly."""
         now = self._loop.time()
+        # A member that stays unreachable gets replaced. A wider outage must not cause that, so time
+        # counts only while the system group has a leader.
         passed_s = (
             min(now - self._looked_at, CHECK_GAP_S_MAX) if self._is_led(SYSTEM_SHARD) else 0.0
         )
@@ -142,17 +149,16 @@ class MembersWatch:
         }
 
     def unreachable_s(self) -> dict[int, float]:
-        """Return, by node number, for how many seconds no node has been able to reach a member.
+        """Return the members that no node can reach, as `{node number: seconds unreachable}`.
 
-        A member that is unreachable for long gets replaced. So that a wider outage does not cause
-        this, time counts only while this node sees a leader of the Raft group that stores the
-        membership.
+        This is used to decide when to replace a dead node. Time is not counted during a wider
+        outage, in which the Raft group that stores the member list has no leader.
         """
         return self._unreachable_s
 
     def compare(self) -> dict[NodeCondition, str]:
-        """Return this node's problems that show only in comparison with other nodes, such as clock
-        skew, each with an explanation."""
+        """Find problems by comparing this node with the others, such as a wrong clock or a network
+        partition. Returns a human-readable explanation for each problem found."""
         found = {}
         now = self._loop.time()
         if cut := [node for node, since in self._cut_since.items() if now - since >= PARTITIONED_S]:
@@ -171,8 +177,9 @@ class MembersWatch:
         return found
 
     def _machine_majority(self) -> str:
-        """Return a warning if shards would lose their quorum without this node's machine; otherwise
-        an empty string."""
+        """Several nodes may run on one machine. Return a warning if this node's machine hosts so
+        many of a shard's replicas that its failure would cost the shard its quorum. Otherwise
+        return an empty string."""
         machine = self.connections.options.machine
         if not machine:
             return ""
@@ -189,11 +196,12 @@ class MembersWatch:
         return f"{count} of its shards would stop without machine {machine}" if count else ""
 
     def _is_reached(self, number: int) -> bool:
-        """Whether this node or another one has a connection to a member."""
+        """Return whether any node of the cluster is known to be connected to node `number`."""
         return self.connections.is_connected(number) or bool(self.reports.relays_to(number))
 
     def _has_lost_data(self, node: NodeRecord) -> bool:
-        """Whether a node has rejoined with an empty disk: a newer member has its name and host."""
+        """Return whether `node` has lost its disk. A node that restarts with an empty disk joins as
+        a new member, so the sign is a newer member with the same name and host."""
         return any(
             other.number > node.number
             and other.name == node.name
@@ -227,7 +235,7 @@ class MembersWatch:
         )
 
     def count_under_replicated(self) -> int:
-        """Count the context shards that have too few up-to-date replicas on reachable nodes."""
+        """Count the shards that have fewer reachable, up-to-date replicas than they should."""
         system = self.members.system_state()
         staying = sum(not node.draining for node in self.members.all())
         wanted = largest_odd(min(system.factor, staying)) if system is not None else 0

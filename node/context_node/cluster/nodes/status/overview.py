@@ -34,9 +34,17 @@ def cluster_view(
     level: int,
     absence: Absence,
 ) -> ClusterView:
-    """Build the status of the whole cluster, as node `number` sees it. `alive` has the status of
-    each node that responded, and `absence` returns why another did not. `level` is the version of
-    log commands that the cluster may use."""
+    """Combine the statuses of the individual nodes into an overview of the whole cluster.
+
+    Args:
+        number: The number of the node that is building the overview.
+        cluster_id: The id of the cluster.
+        shards_count: The number of shards that hold contexts.
+        members: All nodes of the cluster.
+        alive: The status of each node that responded, by node number.
+        level: The newest version of Raft log commands that the cluster has enabled.
+        absence: Returns the reason why a given node did not respond.
+    """
     shards = [_shard(shard, alive) for shard in (*range(shards_count), SYSTEM_SHARD)]
     ordinary = [shard for shard in shards if not shard.is_system]
     nodes = [_node(node, alive, ordinary, absence) for node in members]
@@ -205,7 +213,8 @@ def _without_progress(replica_id: int, known: ReplicaStatus) -> ReplicaView:
 
 
 def combined_archive(known: Sequence[ArchiveView]) -> ArchiveView | None:
-    """Combine the archive lag of several nodes. Returns None if no node has an archive."""
+    """Combine each node's backlog of messages that still have to be copied to the Postgres archive
+    into one summary for the cluster. Returns None if `known` is empty."""
     if not known:
         return None
     return ArchiveView(

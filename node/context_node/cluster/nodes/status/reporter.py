@@ -1,8 +1,8 @@
-"""Builds the status that a node reports about itself: its replicas, their progress and their window
-policies. A standalone node describes itself as a cluster of one.
+"""Builds the status that a node reports about itself: its replicas, their Raft progress and their
+window policies. A standalone node describes itself as a cluster of one.
 
-A node that fails during startup sends the other nodes a one-off notice with the reason. Otherwise
-they could only say that it is unreachable.
+A node that fails during startup also tells the other nodes why, so that the cluster's status can
+show the reason instead of just "unreachable".
 """
 
 import asyncio
@@ -36,14 +36,15 @@ from context_node.state.shard.policies import Policy
 
 @dataclass(kw_only=True, eq=False)
 class LocalStatus:
-    """What a node knows about itself, with or without a cluster."""
+    """Collects this node's own status, such as its readiness, health and replicas. Both standalone
+    nodes and cluster members use it."""
 
     store: ReplicaStore
     name: str
     version: str
     revision: int
     ready: Callable[[], Readiness]
-    """Returns whether the node serves, and the reason if it does not."""
+    """Returns whether the node is ready to serve requests and, if it is not, the reason."""
     archive_lag: Callable[[], ArchiveView | None]
     """Returns how far the Postgres archive lags behind this node; None without an archive."""
     services: Mapping[OutsideService, ServiceHealth]
@@ -72,8 +73,8 @@ class LocalStatus:
         )
 
     async def get_cluster(self) -> ClusterView:
-        """`GET /v1/cluster` of a node without a cluster: the node and its shards. `cluster_id` is
-        empty, because there is no cluster to join."""
+        """Build the response to `GET /v1/cluster` for a standalone node. It describes a cluster of
+        one node, with an empty `cluster_id`."""
         return cluster_view(
             number=FIRST_NODE,
             cluster_id="",
@@ -87,9 +88,8 @@ class LocalStatus:
 
 @dataclass(eq=False)
 class StatusReporter:
-    """Answers other nodes' requests for this node's status, and exchanges the notices in which a
-    failing node says why it cannot serve. `policy_errors` returns this node's errors with window
-    policies, by policy name."""
+    """Provides this node's status to other nodes and to the admin API. It also tells the other
+    nodes when this node has failed, and records when they announce a failure."""
 
     store: ReplicaStore
     members: Members
@@ -98,6 +98,7 @@ class StatusReporter:
     endpoint: Endpoint
     bootstrap: ClusterBootstrap
     local: LocalStatus
+    # Returns this node's errors with window policies, by policy name.
     policy_errors: Callable[[], dict[str, str]]
     unreachable_s: Callable[[], dict[int, float]]
 
@@ -145,8 +146,12 @@ class StatusReporter:
         )
 
     async def send_notice(self, conditions: tuple[str, ...], reason: str) -> None:
-        """Tell all known members why this node is not serving. Works whenever the log is open,
-        takes at most `ASK_ONCE_S`, and ignores members that do not respond."""
+        """Tell the other nodes why this node cannot serve requests, so that they can show it in the
+        cluster's status. `conditions` names the problems, and `reason` explains them.
+
+        This is best effort. It waits at most `ASK_ONCE_S` seconds, and does nothing if the node
+        could not open its Raft log, where the member list is saved.
+        """
         if (log := self.store.log) is None:
             return
         identity, nodes = log.notes.identity, recorded_nodes(log.notes.nodes)
@@ -159,7 +164,8 @@ class StatusReporter:
         await self.connections.ask_once(identity.store_uuid, others, request)
 
     async def _take_notice(self, number: int, conditions: tuple[str, ...], reason: str) -> None:
-        """Record why another node is not serving, until its next regular report arrives."""
+        """Record an announcement from node `number` that it cannot serve requests, and why. That
+        node's next regular status report replaces it."""
         now = asyncio.get_running_loop().time()
         self.reports.received[number] = ReceivedReport(
             Report((), conditions=conditions), now, reason=reason
@@ -172,8 +178,9 @@ class StatusReporter:
         return await self.endpoint.call(number, rpc.describe, timeout_s=1.0)
 
     async def _policies(self) -> NodePolicies:
-        """Return, for each named window policy, the oldest version that any working replica on this
-        node has; 0 if a replica lacks the policy."""
+        """Report how far each named window policy has been rolled out on this node. For each
+        policy, the result has the oldest version found among the node's working replicas, or 0 if
+        one of them does not have the policy."""
         held = [one.machine.policies for one in self.store.shards.replicas() if not one.failure]
         generations = {
             name: min(_generation(policies.get(name)) for policies in held)

@@ -1,1 +1,2 @@
-"""Keeps memory, log and databases bounded while the node serves."""
+"""Background maintenance that keeps a node's memory use, Raft log and database files from growing
+without limit."""

@@ -1,8 +1,10 @@
-"""Limits the memory of loaded contexts. The least recently used contexts first unload the older
-part of their window, which appends do not need. Later they are evicted entirely.
+"""Limits how much memory a node uses to cache contexts.
 
-An evicted context is read from the state database at its next use. A context is not evicted while
-it has unflushed changes or an open stream.
+The least recently used contexts are dropped in two stages. First the older messages of their
+windows are dropped, since an append does not need them. Later the whole context is evicted, and is
+read from the database again on its next use.
+
+A context is never evicted while it has unsaved changes, or while a client is streaming its events.
 """
 
 from collections import OrderedDict
@@ -12,15 +14,16 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
-"""Measured memory overhead, excluding text, of a loaded context, of each message in its window, and
-of each entry in the window's stored layout."""
+"""Measured overheads of Python objects in bytes, for estimating how much memory a cached context
+uses apart from its text. They apply per context, per message in its window, and per entry in the
+list that says which stored messages make up the window."""
 
 Key = tuple[int, str]
-"""(shard, id) of a context."""
+"""Identifies a context in the cache, as (shard number, context id)."""
 
 
 def context_bytes(context: Context) -> int:
-    """Estimated memory of a loaded context."""
+    """Estimate how many bytes of memory a cached context uses."""
     window = context.window
     loaded = window.loaded_bytes + ITEM_BYTES * window.loaded_count
     size = CONTEXT_BYTES + loaded + EXTENT_BYTES * len(window.extents or ())
@@ -31,7 +34,7 @@ def context_bytes(context: Context) -> int:
 
 
 class _Queue:
-    """The sizes of contexts, the least recently used first."""
+    """An LRU queue of cached contexts, which tracks the memory size of each and their total."""
 
     def __init__(self) -> None:
         self.sizes: OrderedDict[Key, int] = OrderedDict()
@@ -61,8 +64,8 @@ class ContextCache:
         self._known: dict[int, Replica] = {}
         self._used = _Queue()
         self._unloaded = _Queue()
-        """The contexts that have not been used since the older part of their window was
-        unloaded."""
+        """The contexts that are next in line to be evicted from the cache. They have already had
+        their older messages dropped from memory, and have not been used since."""
 
     @property
     def contexts(self) -> int:
@@ -73,9 +76,10 @@ class ContextCache:
         return self._used.bytes + self._unloaded.bytes
 
     def shrink(self) -> None:
-        """Unload and evict the least recently used contexts until the rest fit into `bytes_max`.
-        Only contexts that were used since the last call are measured again."""
+        """Free memory by dropping the least recently used contexts, in part or entirely, until the
+        cache is within its size limit."""
         self._forget_replaced()
+        # Only contexts that were used since the last call need to be measured again.
         self._measure_used()
         staying = _Queue()
         while self.bytes + staying.bytes > self._bytes_max and self.contexts:

@@ -1,10 +1,16 @@
-"""The background loop that keeps memory, log and databases bounded.
+"""The background loop that keeps a node's memory use, Raft log and database files from growing
+without limit.
 
-Each round flushes applied changes to the state databases, checkpoints the databases so that the
-state is fsynced, truncates the log below that state, unloads unused contexts, removes the bytes of
-purged contexts, and gives free pages back to the file system.
+It repeats these tasks:
 
-Invariant: a log is truncated only below an index that the state database has fsynced (P7).
+- Write the replicas' in-memory changes to their databases, and fsync those.
+- Truncate the Raft log.
+- Drop unused contexts from memory.
+- Remove the remains of permanently deleted contexts from the disk.
+- Return free database pages to the file system.
+
+A log entry is removed only after its effects have been fsynced in the database (rule P7 in
+`docs/internals/rules.md`).
 """
 
 import asyncio
@@ -33,35 +39,43 @@ from context_node.storage.errors import StorageError
 
 # After a power cut, damage to commits that the file has not counted looks like a torn write.
 MARK_SYNC_S = 0.5
-"""Minimum time between two fsyncs of the small file that counts the Raft log's commits. The count
-is used at startup to detect commits that were lost to corruption."""
+"""A node counts its writes to the Raft log in a separate small file, so that it can tell at startup
+whether the log has lost any. This is the minimum number of seconds between two fsyncs of that
+file."""
 
 SPARE_SHARE = 1 / 32
-"""Share of a database file that may be free pages before the file is shrunk. When disk space is
-low, it is shrunk regardless of the share."""
+"""A database file is shrunk once this fraction of it consists of free pages. When disk space is
+low, the node does not wait for this threshold."""
 
 SMALL_BYTES = 64 << 10
-"""Minimum number of bytes for which it is worth shrinking or checkpointing a database."""
+"""A size threshold below which database maintenance is not worth its cost. A database is not shrunk
+to free fewer bytes than this, and the size limit of its write-ahead log is not lowered below it."""
 
 LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
-"""After a flush that is larger than `LONG_FLUSH_BYTES` or purges contexts, maintenance pauses for
-`PAUSE_S` to let requests run."""
+"""Writing buffered changes to a database blocks the event loop. After writing more than
+`LONG_FLUSH_BYTES`, or deleting contexts, the maintenance loop sleeps for `PAUSE_S` seconds so that
+waiting requests can run."""
 
 INDEXED_BYTES = 512 << 10
-"""Bytes of messages that each maintenance round adds to the search index, to catch up on messages
-that were stored while search was turned off."""
+"""Messages that were stored while search was turned off are indexed later, in the background. This
+is how many bytes of them are indexed in each pass of the maintenance loop."""
 
 UPLOAD_INTERVALS = 0.2
-"""Factor that shortens the maintenance interval during uploads. Many small flushes delay other
-writes less than a few large ones."""
+"""While files are being uploaded, the maintenance loop's sleep time is multiplied by this. Uploaded
+data then reaches the database in smaller batches, which delay other requests less."""
 
 IDLE_INTERVALS = 5
-"""Factor that lengthens the maintenance interval on an idle node, to save CPU time."""
+"""While a node is idle, the maintenance loop's sleep time is multiplied by this, to save CPU
+time."""
 
 
 class Maintenance:
-    """Runs one node's background flushes, checkpoints and cleanup. `on_error` is called if a state
-    database fails. `phase`, in [0, 1), staggers the checkpoints of different nodes."""
+    """Runs a node's background maintenance: saves the replicas' in-memory changes, truncates the
+    Raft log, and frees memory and disk space.
+
+    `on_error` is called if a replica's database fails. `phase` is a number in [0, 1) that should
+    differ between nodes, so that they do not all run their SQLite checkpoints at the same time.
+    """
 
     def __init__(
         self,
@@ -107,8 +121,8 @@ class Maintenance:
                 self._on_error(error)
 
     async def round(self) -> None:
-        """Do the maintenance that is due on each shard: write changes to the database, checkpoint
-        it, truncate the log, and free memory and disk space. Other tasks run between two shards."""
+        """Do one pass of whatever maintenance is due: write the replicas' changes to their
+        databases, checkpoint those, truncate the Raft log, and free memory and disk space."""
         progress = self._progress()
         # On a node with many idle shards, checking each of them would be the largest cost.
         self._is_idle = progress == self._progress_seen and not self._has_changes
@@ -125,8 +139,8 @@ class Maintenance:
         await self._sync_mark()
 
     async def _sweep_files(self) -> None:
-        """Delete some file contents that no context uses, stopping after the first shard that has
-        any."""
+        """Delete a batch of uploaded files that no context refers to any more. Later calls continue
+        with the rest."""
         due = [one for one in self._engine.replicas.values() if one.store.has_files_to_sweep]
         due = [one for one in due if one.is_healthy and not one.flusher.lock.locked()]
         for replica in due:
@@ -141,7 +155,8 @@ class Maintenance:
                 return
 
     async def _shrink(self) -> None:
-        """Return some free pages to the file system, from the first database that has many."""
+        """Pick one database file that has many free pages, and shrink it a little to return the
+        space to the file system."""
         share = 0 if self._space.is_low else SPARE_SHARE
         for replica in self._engine.replicas.values():
             store = replica.store
@@ -154,18 +169,24 @@ class Maintenance:
                 return
 
     def _step_bytes(self) -> int:
-        """Return how many bytes one cleanup step may delete or move, given the free disk space."""
+        """Return how many bytes of a database may be deleted or moved in one step of a cleanup.
+        Such work needs temporary disk space, so the steps get smaller as the disk fills up."""
         return self._fitting(STEP_BYTES, wals=1)
 
     def _fitting(self, size_bytes: int, wals: int) -> int:
-        """Return the WAL size limit `size_bytes`, lowered if necessary so that `wals` files of that
-        size take at most a quarter of the free disk space."""
+        """Reduce a size limit for SQLite's write-ahead log (WAL) files if the disk is nearly full.
+
+        `size_bytes` is the normal limit per file, and `wals` is the number of files. The returned
+        limit keeps them within a quarter of the free disk space, but is not reduced below
+        `SMALL_BYTES`.
+        """
         if (found := self._space.found) is None:
             return size_bytes
         return min(size_bytes, max(SMALL_BYTES, found.free_bytes // (4 * max(1, wals))))
 
     async def _fill_index(self) -> None:
-        """Add some missing messages to the first search index that is incomplete."""
+        """Add a batch of messages that have not been indexed yet to one shard's search index.
+        Messages are missing from the index if they were stored while search was turned off."""
         for replica in self._engine.replicas.values():
             if replica.store.is_index_due and replica.is_healthy and not replica.room.is_full:
                 async with replica.flusher.lock:
@@ -182,8 +203,9 @@ class Maintenance:
             await self._worker.run(log.sync_mark)
 
     def _progress(self) -> tuple[int, int, int, int]:
-        """Sum the applied, flushed, durable and last log indexes of all replicas, to detect new
-        work cheaply."""
+        """Return a cheap fingerprint of how far this node's replicas have got in their Raft logs.
+        If it has not changed since the last call, the node may be idle and can skip most
+        maintenance."""
         applied = stored = durable = last = 0
         self._has_changes = self._has_uploads = False
         for replica in self._engine.replicas.values():
@@ -231,7 +253,8 @@ class Maintenance:
                 self._watch_log()
 
     def _is_short_of_memory(self, replicas: list[Replica]) -> bool:
-        """Whether unflushed changes hold so much memory that all shards must be flushed now."""
+        """Return whether changes that are buffered in memory have grown so large that every shard
+        should write its buffer to the database now."""
         limits = self._limits
         pending_bytes = sum(one.machine.changes.pending_bytes for one in replicas)
         # A compaction writes few rows, but its window cannot be unloaded until they are stored.
@@ -239,7 +262,8 @@ class Maintenance:
         return pending_bytes > limits.dirty_bytes_max or is_cache_overfull
 
     async def flush(self, replica: Replica) -> None:
-        """Write a replica's changes to its database, unless it has stopped."""
+        """Write a replica's in-memory changes to its database. Does nothing if the replica has
+        stopped."""
         async with replica.flusher.lock:
             await replica.flusher.prepare(self._watch_log)  # Writes go on between the slices.
             changes = replica.machine.changes
@@ -294,21 +318,27 @@ class Maintenance:
                 total = self._watch_log()
 
     def _watch_log(self) -> int:
-        """Make the replicas refuse writes while the disk cannot keep up (S2), and return the bytes
-        of all Raft logs in memory. The disk is too slow when those logs and the changes overdue for
-        the databases exceed twice `node_log_bytes_max`."""
+        """Apply backpressure: make all replicas refuse writes if too much data is waiting for the
+        disk, and accept them again once it has caught up.
+
+        Returns the total size of the Raft logs held in memory, in bytes.
+        """
         replicas, limits = self._engine.replicas.values(), self._limits
         total = sum(replica.log_bytes for replica in replicas)
         pending = sum(one.machine.changes.pending_bytes for one in replicas if one.failure is None)
+        # This bounds the node's memory when the disk is too slow (promise S2 in docs/promises.md).
         is_behind = total + max(0, pending - limits.dirty_bytes_max) > 2 * limits.node_log_bytes_max
         for replica in replicas:
             replica.note_backlog(is_behind)
         return total
 
     async def checkpoint(self, replica: Replica, *, keeps_for_others: bool = True) -> bool:
-        """Write and fsync a replica's state, and then truncate its Raft log up to that point. With
-        `keeps_for_others`, entries that lagging followers need are kept. Returns False if the state
-        could not be made durable yet."""
+        """Save a replica's state to its database, fsync it, and then drop the Raft log entries that
+        are no longer needed for recovery.
+
+        If `keeps_for_others` is true, entries that lagging followers still need are kept. Returns
+        False, without dropping anything, if the database could not be fsynced.
+        """
         await self.flush(replica)
         if not await self.make_durable(replica):
             return False
@@ -345,14 +375,12 @@ class Maintenance:
             replica.group.compact(index)
 
     def _kept_max(self, total: int) -> int:
-        """Return how many bytes of Raft log a replica may keep for lagging followers, given the
-        `total` size of all logs on this node.
-
-        The limit is generous while there is room, because a follower that has just received a
-        snapshot needs every later entry. It drops before the logs grow so large that writes are
-        refused.
-        """
+        """Return how many bytes of old Raft log entries one replica may keep for lagging followers.
+        The allowance shrinks when `total`, the size of all Raft logs on this node, nears its
+        limit."""
         limits = self._limits
+        # Be generous while there is room, because a follower that has just received a snapshot
+        # needs every later entry. Cut back before the logs grow so large that writes are refused.
         if total <= limits.node_log_bytes_max * 3 // 4:
             return limits.node_log_bytes_max // 2
         return min(

@@ -1,17 +1,15 @@
-"""Decides when each shard writes its changes to its database (a *flush*), when that database is
-checkpointed, and how far the shard's Raft log is truncated.
+"""Decides when each shard's disk maintenance runs, so that the shards do not all do it at once.
 
-A flush blocks the event loop, so writes would stall if all shards flushed together. Each round
-therefore flushes only a few shards, the oldest changes first. Invariant: changes are flushed once
-they are `age_s` old or reach `bytes_max`.
+A *flush* writes a shard's in-memory changes to its SQLite database, and blocks the event loop.
+`FlushSchedule` therefore picks only a few shards at a time, starting with the oldest changes.
 
-A checkpoint keeps the disk busy and delays all commits, so checkpoints are spread out too. Whenever
-the WALs together have grown by half of `bytes_max`, the largest is checkpointed if it has at least
-that size. Different nodes do this at different moments. Invariant: a WAL that reaches `bytes_max`
-is checkpointed.
+A *checkpoint* copies SQLite's write-ahead log (WAL) into the database file, which keeps the disk
+busy and delays other writes. `CheckpointSchedule` spaces checkpoints out, and shifts them so that
+different nodes run theirs at different times.
 
-A log is never truncated beyond the fsynced state (P7). Below that, a leader keeps entries that its
-followers still need, because a follower that finds them gone needs a whole snapshot.
+*Truncation* drops old Raft log entries, but only those whose effects have been fsynced in the
+database (rule P7 in `docs/internals/rules.md`). A leader also tries to keep the entries that its
+followers still need, since they would otherwise need a whole snapshot.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,31 +19,34 @@ from context_node.raft import HardState
 from context_node.storage.log.log_store import LogStore
 
 WAL_BYTES_MIN = 256 << 10
-"""Lower bound for the WAL size that triggers a checkpoint. Below it, checkpoints would cost much
-and free little."""
+"""The lower bound for the size at which a SQLite write-ahead log (WAL) must be checkpointed. That
+size is proportional to the databases' size, so tiny databases would otherwise be checkpointed
+constantly."""
 
 WAL_SHARE = 0.25
-"""Maximum total size of the WALs, as a share of the size of their databases."""
+"""How large a SQLite write-ahead log (WAL) may grow before it must be checkpointed, as a fraction
+of the average size of the node's databases."""
 
 KEPT_ENTRIES = 256
 """Number of applied entries that a replica keeps when it truncates its Raft log, so that as a
 leader it can update slightly lagging followers without a snapshot."""
 
 KEPT_BYTES = 1 << 20
-"""Approximate size limit of the log entries that are kept for lagging followers. A limit on their
-number is not enough, because entries with uploaded files are large."""
+"""When a replica truncates its Raft log, it keeps some recent entries for followers that lag
+behind. This is the approximate limit on their total size, which matters when entries contain
+uploaded files."""
 
 
 class FlushSchedule:
-    """Spreads the shards' flushes evenly over time. Changes wait at most `age_s`, and are flushed
-    at once when they reach `bytes_max`."""
+    """Decides when each shard writes its in-memory changes to its database, and spreads those
+    writes evenly over time. A shard's changes are always written once they are `age_s` seconds old
+    or have grown to `bytes_max`."""
 
     def __init__(self, age_s: float, bytes_max: int) -> None:
         self._age_s, self._bytes_max = age_s, bytes_max
         self._share = 0.0
-        """Number of shards that should write their changes to disk now, ahead of their deadline, so
-        that the deadlines of many shards do not coincide. Fractions carry over to the next
-        round."""
+        """A token bucket that spreads the shards' database writes over time. It fills steadily, and
+        each whole token lets one shard write its buffered changes before their deadline."""
         self._looked_at = 0.0
 
     def due(self, waiting: Sequence[tuple[float, int]], now: float) -> list[int]:
@@ -74,28 +75,33 @@ class FlushSchedule:
 
 
 def wal_limit(database_sizes: Sequence[int], bytes_max: int) -> int:
-    """Return the WAL size that forces a checkpoint, at most `bytes_max`. It is lower for small
-    databases, whose WALs would otherwise take more space than their data."""
+    """Return the size in bytes at which a SQLite write-ahead log (WAL) must be checkpointed. The
+    limit scales with the average of `database_sizes`, so that small databases do not get huge WALs,
+    and never exceeds `bytes_max`."""
     mean = sum(database_sizes) / max(1, len(database_sizes))
     return min(bytes_max, max(WAL_BYTES_MIN, int(mean * WAL_SHARE)))
 
 
 class CheckpointSchedule:
-    """Spreads the shards' checkpoints evenly over time. `phase`, in [0, 1), offsets this node's
-    checkpoints from those of other nodes."""
+    """Decides when each shard's SQLite database is checkpointed, and spreads the checkpoints evenly
+    over time. `phase` is a number in [0, 1) that shifts the schedule, so that different nodes
+    checkpoint at different moments."""
 
     def __init__(self, phase: float = 0.0) -> None:
         self._phase = phase
         self._seen: dict[int, int] = {}
         self._share = 0.0
-        """Bytes by which all WALs together have grown towards the next checkpoint. A checkpoint is
-        due when this reaches half the WAL size limit."""
+        """A token bucket that spaces out SQLite checkpoints. Every byte written to any shard's
+        write-ahead log adds a token, and each checkpoint uses up a fixed number of tokens."""
         self._has_begun = False
 
     def due(self, sizes: Mapping[int, int], bytes_max: int) -> list[int]:
-        """Return the shards to checkpoint now, the largest WAL first. `sizes` has each shard's WAL
-        size. A WAL of `bytes_max` or more is always included, and smaller ones are spread over
-        time."""
+        """Return the shards whose databases should be checkpointed now, most urgent first.
+
+        `sizes` maps each shard to the size of its SQLite write-ahead log. A shard that has reached
+        `bytes_max` is always included. Some are included earlier, so that they do not all reach the
+        limit together.
+        """
         grown = sum([self._grown(shard, size) for shard, size in sizes.items()])
         self._seen = dict(sizes)
         turn = bytes_max // 2
@@ -120,10 +126,11 @@ class CheckpointSchedule:
 
 
 def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -> int:
-    """Return the last entry to truncate once the state is durable up to `durable_index`.
+    """Return the index up to which a replica's Raft log can be truncated.
 
-    Entries that active members need are kept, including those after a snapshot that is being sent
-    to them. If the log exceeds `log_bytes_max`, none are kept: those members get another snapshot.
+    `durable_index` is the newest entry whose effects are safely in the database. The result is
+    normally lower, to keep entries that followers may still need. Once the log is larger than
+    `log_bytes_max`, nothing is kept for them, and they must catch up from a snapshot.
     """
     if not replica.has_peers:
         return durable_index
@@ -132,14 +139,19 @@ def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -
     keep_from = durable_index - min(KEPT_ENTRIES, entries * KEPT_BYTES // max(1, status.log_bytes))
     for member in status.progress:
         if member.replica_id != status.replica_id and member.recent_active:
+            # A follower that is receiving a snapshot will need all entries after it.
             keep_from = min(keep_from, max(member.match_index, member.pending_snapshot))
     index = durable_index if status.log_bytes > log_bytes_max else keep_from
     return max(index, status.first_index - 1)
 
 
 def would_shrink(replica: Replica, log_bytes_max: int, durable_index: int) -> bool:
-    """Whether at least a quarter of the log could be truncated once the state is durable up to
-    `durable_index`."""
+    """Return whether truncating a replica's Raft log is worthwhile, meaning that it would remove at
+    least a quarter of the entries.
+
+    `durable_index` is the newest entry that may be removed. Entries that followers need do not
+    count, unless the log is larger than `log_bytes_max`.
+    """
     status = replica.group.status()
     entries = status.last_index - status.first_index + 1
     index = truncation_index(replica, log_bytes_max, durable_index)
@@ -147,7 +159,8 @@ def would_shrink(replica: Replica, log_bytes_max: int, durable_index: int) -> bo
 
 
 def truncate_log(log: LogStore, replica: Replica, index: int, term: int) -> None:
-    """Truncate the log on the disk up to entry `index` of `term`. Raises `StorageError`."""
+    """Delete a replica's Raft log entries up to and including `index` from the disk. `term` is the
+    term of that entry. Raises `StorageError` if the write fails."""
     if replica.failure is not None or replica.group.poisoned:
         return  # The log's row may belong to another replica now.
     # Read here, not by the caller: this may run after later commits, and the row replaces all

@@ -1,8 +1,8 @@
-"""Reads all data of a node in the background, so that corruption is found while the other replicas
-are still healthy.
+"""Reads all of a node's data in the background, so that corruption is found while the other
+replicas are still healthy.
 
-Most history is never read again. Without a scrub, its damage would show only when the replica has
-become the last copy (Schwarz et al., "Disk Scrubbing in Large Archival Storage Systems", 2004).
+Old messages are rarely read. Without this check, damage to them might go unnoticed until no good
+copy is left (Schwarz et al., "Disk Scrubbing in Large Archival Storage Systems", 2004).
 """
 
 import asyncio
@@ -21,18 +21,21 @@ FIRST_AFTER_S = 30.0
 """Delay between the node's start and its first check for corruption."""
 
 RETRY_S, RETRIES_MAX = 60.0, 10
-"""Delay between retries, and their maximum number, when a replica's check for corruption was
-inconclusive."""
+"""If a replica's background check for corruption cannot be completed, it is retried every `RETRY_S`
+seconds, at most `RETRIES_MAX` times."""
 
 STEP_PAGES = 256
-"""Number of database pages verified in one step. Checkpoints have to wait during a step."""
+"""The number of database pages that the background check for corruption reads at a time. It is
+small because SQLite checkpoints have to wait meanwhile."""
 
 
 class Scrub:
     """Periodically checks all of a node's data for corruption.
 
-    - `checkpoint`: moves a replica's WAL to its database.
-    - `compare`: compares a replica with its peers, and returns whether that was conclusive.
+    It takes two callbacks, each of which returns whether it could complete its work:
+
+    - `checkpoint` moves a replica's recent writes into its main database file.
+    - `compare` checks that a replica has the same data as the shard's other replicas.
     """
 
     def __init__(
@@ -53,17 +56,20 @@ class Scrub:
         self._compare = compare
 
     async def run(self) -> None:
-        """Check all data for corruption at regular intervals, until cancelled. Each database
-        reports any damage itself."""
+        """Check all of the node's data for corruption at regular intervals, until cancelled."""
         interval_s = self._options.interval_s
         await asyncio.sleep(min(FIRST_AFTER_S, interval_s))
         while interval_s:
+            # The result is not needed, because a database that finds damage reports it itself.
             await self.check_all(retries=min(RETRIES_MAX, int(interval_s / RETRY_S)))
             await asyncio.sleep(interval_s)
 
     async def check_all(self, retries: int = 0) -> bool:
-        """Check the log and every replica for corruption. Returns whether every check was
-        conclusive."""
+        """Check the Raft log and every replica for corruption. A replica whose check cannot be
+        completed is tried up to `retries` more times.
+
+        Returns True if all checks were completed, whether or not they found damage.
+        """
         with suppress(StorageError):  # it fails the engine
             await self._engine.log_job(lambda log: log.scrub())
         pending = list(self._engine.replicas.values())
@@ -78,8 +84,9 @@ class Scrub:
         return False
 
     async def _scrub(self, replica: Replica) -> bool:
-        """Verify a replica's pages and compare it with its peers. Returns False if this must be
-        retried."""
+        """Check one replica for corruption: verify every page of its database, then compare its
+        data with the shard's other replicas. Returns False if the check could not be completed and
+        should be retried."""
         try:
             if replica.is_healthy and not await self._checkpoint(replica):
                 return False

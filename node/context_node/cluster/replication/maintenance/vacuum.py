@@ -1,9 +1,11 @@
-"""Wipes the remains of purged contexts from the node's files, which is called a *vacuum*.
-docs/api/contexts.md promises this within 10 minutes of a purge.
+"""Wipes the remains of permanently deleted (*purged*) contexts from the node's files.
 
-Each round of maintenance cleans a few shards' databases and truncates their Raft logs. At the end,
-the shared log file is rewritten with the few entries that remain. The steps are small, because
-writes have to wait for the disk during each.
+Deleted data lingers in database files and in the Raft log. `docs/api/contexts.md` promises that it
+is gone within 10 minutes, and this cleanup, called a *vacuum*, keeps that promise.
+
+A vacuum cleans each shard's database and truncates its Raft log, then rewrites the log file that
+all shards share. It handles only a few shards at a time, because other writes have to wait for the
+disk meanwhile.
 """
 
 import asyncio
@@ -17,20 +19,22 @@ from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 
 STEP_S = 0.01
-"""Time budget for one step of wiping purged data from the disk. A step always cleans at least one
+"""Deleted data is wiped from the disk a few shards at a time, so that other writes can run in
+between. This is the time budget for one such step, in seconds. A step always cleans at least one
 shard."""
 
 STEPS_MAX = 32
-"""Approximate maximum number of steps in which purged data is wiped from all shards. A node with
-many shards cleans several in each step."""
+"""Deleted data is wiped from the disk in short steps, with pauses in between. This is roughly the
+most steps that one pass over all shards may take. A node with many shards cleans several per step
+to stay within it."""
 
 
 class Vacuum:
-    """Removes the remains of purged contexts from the node's files, in small steps.
+    """Wipes the remains of permanently deleted contexts from the node's files, in small steps.
 
-    - `checkpoint`: stores a replica, truncates its log, and returns whether it was complete.
-    - `delay_s`: time from a purge to the vacuum that it causes.
-    - `step_bytes`: returns how much may be deleted between two checkpoints.
+    - `checkpoint` saves a replica's state and truncates its Raft log. It returns True on success.
+    - `delay_s` is how long after a deletion the wiping starts.
+    - `step_bytes` returns how many bytes may be deleted from a database at a time.
     """
 
     def __init__(
@@ -52,37 +56,39 @@ class Vacuum:
         self._step_bytes = step_bytes
         self._purged_at: float | None = None
         self._shards: deque[int] | None = None
-        """The shards that the current vacuum has not processed yet; None between vacuums."""
+        """The shards from which deleted data still has to be wiped in the current pass, or None if
+        no pass is running."""
         self._shards_per_step = 0
         self._is_complete = True
         self._has_skipped = False
-        """Whether the last vacuum may have left purged data on disk, because a replica or the log
-        had failed. A retry would fail too, so the vacuum is repeated only at the node's next
-        start."""
+        """Whether the last attempt to wipe deleted data had to skip some files, because a replica
+        or the Raft log had failed. Those files are wiped after the node's next start, since an
+        earlier retry would fail too."""
         # With two concurrent steps, one could find no shards left and rewrite the log before the
         # other has truncated it.
         self._lock = asyncio.Lock()
 
     def note_purge(self) -> None:
-        """Schedule a vacuum, because the files may now hold remains of a purged context."""
+        """Record that data has been permanently deleted, so that its remains are wiped from the
+        node's files after the configured delay."""
         if self._purged_at is None:
             self._purged_at = self._loop.time()
 
     @property
     def is_under_way(self) -> bool:
-        """Whether a vacuum has begun and is not finished."""
+        """Whether the node is in the middle of wiping deleted data from its files."""
         return self._shards is not None
 
     @property
     def is_due(self) -> bool:
-        """Whether a vacuum is pending or running, because files may hold bytes of a purged
-        context."""
+        """Whether deleted data is waiting to be wiped from the node's files, or is being wiped
+        now."""
         return self._purged_at is not None or self.is_under_way
 
     @property
     def is_clean(self) -> bool:
-        """Whether all purged contexts that this process knows of have been wiped from the node's
-        files."""
+        """Whether the node's files are free of the remains of permanently deleted contexts, as far
+        as this process knows."""
         return not (self.is_due or self._has_skipped or self._engine.is_failed)
 
     async def run(self) -> None:
@@ -93,8 +99,9 @@ class Vacuum:
                 await self._step()
 
     async def step(self) -> None:
-        """Run the next step of a vacuum if one is due and no other step is running. Raises
-        `StorageError`."""
+        """Do a small part of the work of wiping deleted data from the node's files. Does nothing if
+        no such work is due, or if another call is still running. Raises `StorageError` if the disk
+        fails."""
         if self._lock.locked():
             return
         async with self._lock:
