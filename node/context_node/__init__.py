@@ -1,7 +1,7 @@
-"""One node of Context Store: keeps whole conversations, and serves windows within a token budget.
+"""The Context Store server, which stores conversations and serves windows that fit a token budget.
 
-How a write travels through the packages, and which package may import which, is in
-docs/internals/architecture.md.
+See docs/internals/architecture.md for an overview of the packages and the rules for imports between
+them.
 """
 
 from importlib.metadata import PackageNotFoundError, version

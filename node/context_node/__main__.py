@@ -1,4 +1,4 @@
-"""`python -m context_node` is the command `contextstore`."""
+"""Makes `python -m context_node` run the `contextstore` command."""
 
 from context_node.cli import main
 

@@ -1,10 +1,10 @@
-"""Loads tokenizer vocabularies in a thread, in a form compact enough to keep them all in memory.
+"""Loads tokenizer vocabularies without blocking the event loop, and keeps them compact in memory.
 
     await load(tokenizer)
     cost = tokens.count_text(tokenizer, text)    # in a thread, if `needs_thread` says so
 
-OpenAI's encodings are counted by tiktoken, which defines them. The others use the native
-`TokenTable`. Importing this module makes the library use these counters in the whole process.
+OpenAI's encodings use tiktoken, and all others use our native `TokenTable`. Importing this module
+installs these token counters in the `context_windows` library for the whole process.
 """
 
 import codecs
@@ -26,8 +26,8 @@ from context_windows.tokens.vocabularies import VOCABULARIES
 OPENAI_ENCODINGS: Final = ("o200k_base", "cl100k_base")
 
 WORDS_MAX: Final = 56 * 1024
-"""Maximum number of words whose token counts are cached, which takes 2 MiB. English needs a few
-thousand. A full cache is cleared."""
+"""Maximum number of words in the cache of per-word token counts, which then takes 2 MiB. The cache
+is cleared when full. English text needs only a few thousand entries."""
 
 FILE_TOKENIZER: Final = "o200k_base"
 SAMPLES, SAMPLE_BYTES = 16, 4096
@@ -37,15 +37,15 @@ _POSSESSIVE = re.compile(r"([+?*]|\d})\+")
 
 
 async def load(tokenizer: str) -> None:
-    """Load a tokenizer in a thread; call this before counting on the event loop. Does not pause if
-    it is loaded. Raises UnknownTokenizer."""
+    """Load a tokenizer's vocabulary in a thread, so that its first use does not block the event
+    loop. Returns immediately if it is already loaded. Raises `UnknownTokenizer`."""
     if not tokenizers.is_loaded(tokenizer):
         await in_thread(tokenizers.short_counter, tokenizer)
 
 
 def use_least_memory() -> None:
-    """Count OpenAI's encodings with the native tables instead of tiktoken, which saves about 50
-    MiB."""
+    """Save about 50 MiB by using our own compact token counter, instead of tiktoken, for OpenAI's
+    encodings."""
     tokenizers.use_counters(partial(build_counters, by_tiktoken=()))
 
 
@@ -72,9 +72,12 @@ def token_table(vocabulary: str) -> TokenTable:
 
 
 def _without_look_ahead(alternatives: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
-    """Rewrite a tokenizer's patterns without lookahead, which a DFA does not support. Such a
-    pattern consumes the next character instead, and is paired with True so that the table gives it
-    back."""
+    """Rewrite a tokenizer's regular expressions for our native regex engine, which has no
+    lookahead.
+
+    Yields (pattern, had_lookahead) pairs. A lookahead becomes an ordinary match, and the flag tells
+    the engine to drop that extra character from the result.
+    """
     for pattern in alternatives:
         if pattern == r"\s+(?!\S)":
             yield from [(r"\s+$", False), (r"\s+\s", True)]
@@ -83,26 +86,25 @@ def _without_look_ahead(alternatives: tuple[str, ...]) -> Iterator[tuple[str, bo
 
 
 def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
-    """Wrap a token counter with a cache of counts per word. The result is thread-safe.
+    """Speed up a token counter by caching its result for each word.
 
-    A tokenizer spends its time on splitting a text, and on tables of several megabytes that leave
-    the CPU cache between requests. Most texts consist of words that have occurred before. Their
-    counts can be added up, because the tokenizers always start a new piece
+    Most words have been seen before, and a cache lookup is cheaper than tokenizing. The returned
+    function is thread-safe and gives exactly the same counts. The cache has a fixed size, and text
+    with only new words takes about twice as long as without it.
 
-    - at the last of several blanks, if text follows,
-    - after the last line break in white space, if text follows that does not begin with a slash,
-    - at ASCII punctuation after an ASCII letter or digit, except an apostrophe.
+    Adding up per-word counts is exact because text is split only where the tokenizers always start
+    a new token:
 
-    A word here is the text between two such boundaries, so JSON and code have known words too.
-
-    Invariants: the sum is exactly the tokenizer's count of the whole text; the cache has a fixed
-    size; a text of unknown words costs little more than counting it twice.
+    - before the last of a run of spaces, if text follows;
+    - after the last line break in white space, if text follows that does not begin with a slash;
+    - before ASCII punctuation (except an apostrophe) that follows an ASCII letter or digit.
     """
     return WordCounter(count_tokens, WORDS_MAX).count
 
 
 def count_text_file(content: bytes) -> int:
-    """Estimate a text file's token count from samples, with a 10 % margin. 0 unless it is UTF-8."""
+    """Estimate a text file's token count from samples, adding a 10% safety margin. Returns 0 if the
+    content is not valid UTF-8."""
     decoder = codecs.getincrementaldecoder("utf-8")()
     try:
         for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
@@ -118,8 +120,9 @@ def count_text_file(content: bytes) -> int:
 
 
 def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
-    """Return whether counting these message parts could block the event loop for too long, because
-    they exceed `chars_max` characters or may contain a file."""
+    """Return whether the tokens of this message content should be counted in a thread, to avoid
+    blocking the event loop. That is the case if it exceeds `chars_max` characters or may contain a
+    file."""
     left = chars_max
     pending: list[Any] = list(parts)
     while pending:

@@ -1,4 +1,5 @@
-"""Connects a node to its archive. A node without one imports neither this module nor asyncpg."""
+"""Connects a node to its Postgres archive. This module loads asyncpg, so it is imported only if an
+archive is configured."""
 
 import logging
 import random
@@ -20,8 +21,8 @@ from context_node.server.options import cache_shares
 logger = logging.getLogger("contextstore.process")
 
 COLD_CONNECT_S, COLD_COMMAND_S = 3.0, 10.0
-"""Timeouts for reading messages that remain only in Postgres. They are short because a client is
-waiting."""
+"""The connection and query timeouts, in seconds, for reading old messages from Postgres. They are
+short because a client is waiting."""
 
 UNCHECKED = (
     "The certificate of this Postgres host is not verified, so another machine can impersonate it "
@@ -31,9 +32,8 @@ UNCHECKED = (
 
 
 def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
-    """Create the background job that copies the node's messages to Postgres, and add its metrics to
-    `registry`. The job notes new messages from now on, but copies nothing until the caller runs
-    it."""
+    """Set up a node's Postgres archive, and add its metrics to `registry`. Returns the background
+    job that copies messages to Postgres, which the caller must run."""
     postgres = _postgres_options(node.options.archive)
     archiver = Archiver(
         node.shards,
@@ -56,9 +56,9 @@ def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
 
 
 def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:
-    """Return a function that gives the current options for connecting to Postgres. Each call reads
-    the file with the URI again, because it may have changed. A host whose TLS certificate would not
-    be verified causes one warning."""
+    """Return a function that builds the options for connecting to Postgres. It rereads the URI's
+    file on every call, to pick up changes. It also warns, once per host, if TLS certificates will
+    not be verified."""
     warned: set[str] = set()
 
     def read() -> PostgresOptions:

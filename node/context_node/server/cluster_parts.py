@@ -111,8 +111,8 @@ class ClusterParts:
         self._spawn = spawn
 
     def start(self) -> None:
-        """Connect to the other nodes and start every loop. Call this after the replicas are
-        open."""
+        """Connect to the other nodes and start the cluster's background tasks, such as Raft's
+        timer. Call this after the replicas are open."""
         self.connections.connect_all()
         self._spawn(self.heartbeat.run_ticks(), "ticks")
         self._spawn(self.heartbeat.run_reports(), "reports")

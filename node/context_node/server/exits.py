@@ -1,8 +1,9 @@
-"""Exit codes of the commands, and the errors that end a command with one sentence instead of a
-traceback.
+"""The CLI's exit codes, and the exceptions that end a command with a message but no traceback.
 
-0: success. 1: the command ran, and something failed. 2: it could not start, or its arguments are
-wrong (as in click). 128 + signal: a signal ended it.
+- 0: success.
+- 1: the command ran, but failed.
+- 2: the command could not start, or its arguments are wrong.
+- 128 + N: signal N ended the command.
 """
 
 import click

@@ -1,6 +1,7 @@
-"""Detects this node's health conditions, such as a slow disk, and logs those of the whole cluster.
+"""Detects this node's health problems (*conditions*), such as a slow disk or overload.
 
-Also keeps new data off a full disk, see `storage/disk.py`.
+It logs when a problem begins or ends on any node of the cluster. It also measures free disk space,
+so that shards can refuse new data before the disk fills up (see `storage/disk.py`).
 """
 
 import asyncio
@@ -27,12 +28,12 @@ LOOK_S = 1.0
 """Interval between two health checks."""
 
 RECENT_S = 30.0
-"""How far back a node looks when it counts its rejected requests and the freezes of its process, to
-judge its health."""
+"""The period, in seconds, over which a node counts rejected requests and process freezes to judge
+its own health."""
 
 REJECTIONS_MIN = 30
-"""A node reports itself as overloaded if it has rejected this many requests within `RECENT_S`,
-which is one a second."""
+"""A node reports itself as overloaded if it has rejected this many requests in the last `RECENT_S`
+seconds."""
 
 PAUSES_MIN = 3
 """A node reports itself as stalled if its process has frozen this many times within `RECENT_S`. A
@@ -70,8 +71,8 @@ class Recent:
 
 @dataclass
 class HealthWatch:
-    """Monitors one node for health conditions, such as a full disk or overload. Call `use`, then
-    `run`."""
+    """Monitors one node for problems such as a full disk or overload. Configure it with `use`, then
+    start `run` as a task."""
 
     store: ReplicaStore
     disk: DiskAccess
@@ -80,13 +81,13 @@ class HealthWatch:
     pauses: Callable[[], int]
     """Returns how often this process has frozen for more than half of Raft's election timeout."""
     full_nodes: Callable[[], Iterable[int]]
-    """Returns the numbers of the other nodes whose disks are full."""
+    """A callback that returns the numeric ids of the other nodes whose disks are full."""
     disk_rooms: Callable[[], Mapping[int, int]]
-    """Returns the usable disk space in bytes of each other node that is short of space, by node
-    number."""
+    """A callback that returns {node id: usable bytes} for the other nodes that are low on disk
+    space."""
     compare: Callable[[], dict[NodeCondition, str]]
-    """Returns the conditions found by comparing this node with its peers, such as clock skew, each
-    with an explanation."""
+    """A callback that compares this node with its peers to find problems such as clock skew. It
+    returns an explanation for each problem."""
     has_corrupt_files: Callable[[], bool]
 
     def __post_init__(self) -> None:
@@ -97,15 +98,15 @@ class HealthWatch:
         self._logged: frozenset[tuple[str, str]] = frozenset()
 
     def use(self, refused: Callable[[], int], credentials: Iterable[Credentials]) -> None:
-        """Set the certificates to monitor, and `refused`, which returns the total number of
-        requests refused because of overload."""
+        """Supply two inputs for the health checks. `refused` returns how many requests have been
+        rejected for overload so far. `credentials` are the TLS certificates to watch for expiry."""
         self._refused = refused
         self._credentials = credentials
 
     # --- reports ------------------------------------------------------------------------------
 
     def conditions(self) -> tuple[NodeCondition, ...]:
-        """Return the health conditions that this node has now."""
+        """Return this node's current health problems, such as a full disk."""
         store, space, compared = self.store, self.store.space, self.compare()
         known = {
             NodeCondition.RESTARTING: self.is_restarting,
@@ -176,8 +177,11 @@ class HealthWatch:
     # --- measuring ----------------------------------------------------------------------------
 
     async def run(self, conditions: Callable[[], Iterable[tuple[str, str]]]) -> None:
-        """Check the node's health until cancelled. `conditions` returns (node name, condition)
-        pairs for the whole cluster, and changes in them are logged."""
+        """Check the node's health periodically, until cancelled.
+
+        The callback `conditions` lists the whole cluster's problems as (node name, problem) pairs.
+        Each problem is logged when it begins and when it ends.
+        """
         loop = asyncio.get_running_loop()
         while True:
             await self._measure_space()
@@ -200,7 +204,8 @@ class HealthWatch:
         self._failed_since = {one: self._failed_since.get(one, now) for one in failed}
 
     def note_stop(self) -> None:
-        """Record a deliberate stop, so that this run does not count as a crash. Safe to repeat."""
+        """Record on disk that the node is shutting down on purpose, so that the next start does not
+        count it as a crash. Safe to call more than once."""
         engine, log = self.store.engine, self.store.log
         if engine is not None and not engine.is_failed and log is not None and log.notes.starts:
             engine.with_log(lambda log: log.notes.forget_starts())

@@ -17,8 +17,8 @@ from context_node.base.config.settings import MIB
 from context_node.base.memory_limit import UNLIMITED_BYTES
 
 HEADROOM_BYTES, HEADROOM_SHARE = 176 * MIB, 0.3
-"""The memory to keep free for bursts: this many bytes, or this share of the limit if that is
-less."""
+"""How much memory to keep free for bursts of requests: `HEADROOM_BYTES`, or `HEADROOM_SHARE` of the
+process's memory limit if that is less."""
 
 CHECK_S = 0.25
 
@@ -64,8 +64,8 @@ def free_memory(limit_bytes: int) -> Callable[[], float]:
     """Return a function that measures how many bytes of memory are left below the limit."""
     if not _STATM.exists():
         return lambda: math.inf
-    # Such a limit may be only an assumption, so it may slow large requests down but must never
-    # block them.
+    # A large limit may be a default rather than a real one. It may slow large requests down, but
+    # must never block them.
     least = FREE_BYTES_MIN if limit_bytes >= UNLIMITED_BYTES else 0
     return lambda: max(least, limit_bytes - private_bytes())
 

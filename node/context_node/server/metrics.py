@@ -1,7 +1,7 @@
 """Prometheus metrics of a node and its archive.
 
-Except for the sizes in `_key_metrics`, a scrape reads only counters in memory, so its cost does not
-depend on the amount of data.
+A scrape is cheap however much data is stored, because it reads counters from memory. The only
+exception is each tenant's storage size, which has to be measured.
 """
 
 import math
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from context_node.jobs.embeddings.embeddings import Embeddings
 
 MEASURE_S_MAX = 0.2
-"""Maximum time that a scrape spends measuring tenants' storage before it omits that metric. Only
-the first measurement is slow, so a later scrape will have it."""
+"""Maximum seconds that a Prometheus scrape spends measuring the tenants' storage. If time runs out,
+the metric is left out of that scrape. Later scrapes are faster than the first."""
 
 
 @dataclass(frozen=True)
@@ -181,7 +181,8 @@ def _cluster_metrics(node: Node) -> Iterator[Metric]:
 
 
 def _cache_metrics(maintenance: Maintenance) -> Iterator[Metric]:
-    """Yield the metrics of the contexts and unflushed changes in memory."""
+    """Yield metrics on what the node holds in memory: cached contexts, and changes not yet written
+    to the shards' databases."""
     yield gauge(
         "dirty_bytes",
         "Size of applied changes that are not in the state databases yet.",
@@ -240,10 +241,11 @@ def _maintenance_metrics(maintenance: Maintenance) -> Iterator[Metric]:
 
 
 def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
-    """Yield metrics on how much data each of this node's replicas has written to its database.
+    """Yield per-shard metrics, such as the number of contexts and messages, for this node's
+    replicas.
 
-    All replicas of a shard report these metrics, so do not sum them over nodes. Use the most
-    current replica, which has the highest `shard_stored_index`.
+    Every replica of a shard reports them, so a dashboard must not sum them over nodes. It should
+    use the most up-to-date replica, the one with the highest `shard_stored_index`.
     """
     yield gauge("cluster_shards", "Shards of the cluster.", shards.count)
     # A replica that waits for its first snapshot has applied nothing.
@@ -269,8 +271,8 @@ def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
 
 
 def _health_metrics(node: Node) -> Iterator[Metric]:
-    """Yield the health of all nodes and shards as this node sees it, and its own disk space,
-    certificates and crashes. This also works while storage is closed."""
+    """Yield metrics on the cluster's health as this node sees it, and on this node's disk space,
+    certificate expiry and crashes. They are available even before its databases are open."""
     watch = node.cluster.watch if node.cluster else None
     conditions = GaugeMetricFamily(
         "contextstore_node_condition",
@@ -421,9 +423,12 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
 
 
 def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
-    """Yield request and storage metrics for tenants' API keys, which have a quota or are restricted
-    to a prefix of context ids. Keys that share a metric label are reported as one, with the sum of
-    their requests and their lowest storage limit."""
+    """Yield request counts and storage usage for the tenants' API keys, meaning those with a quota
+    or a context id prefix.
+
+    If several keys share a metric label, their requests are summed and their lowest storage limit
+    is reported.
+    """
     # The last key with a label wins below, so the lowest limit must sort last.
     known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
     keys = {keyring.label(key.key_id): key for key in known if key.is_restricted}

@@ -1,7 +1,7 @@
 """The `Node` class, which creates a node's components, connects them, and starts and stops them.
 
-If the Raft log fails because the disk is full or the file is corrupt, the node discards its state
-in memory and loads it from disk again (promise P10).
+If the Raft log fails because the disk is full or the file is corrupt, the node discards its
+in-memory state and reloads it from disk (rule P10 in docs/internals/rules.md).
 """
 
 import asyncio
@@ -85,8 +85,8 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self.state = NodeState(options.node_name)
         self.restarts = 0
-        """Number of recoveries from a full disk or a corrupt log without a restart of the
-        process."""
+        """How many times the node has reloaded its state after a full disk or a corrupt Raft log,
+        since this process started."""
         self._is_starting_over = False
         self.maintenance: Maintenance | None = None
         self.scrub: Scrub | None = None
@@ -115,7 +115,8 @@ class Node:
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()
-        """The node's health monitor. The caller must run it."""
+        """The node's health monitor. `Node.start` does not start it, so the node's owner must call
+        `health.run`."""
         self.cluster = self._make_cluster(make_transport) if options.cluster.is_on else None
         self.admin = None if self.cluster is None else self.cluster.admin
         self.overview = self.admin or self._make_status()
@@ -324,9 +325,11 @@ class Node:
     ) -> None:
         """Connect the node to the Postgres archive.
 
-        `cold` reads old messages that remain only in Postgres, and `lag` reports how much is still
-        to be copied there. `note` is told of each change to a context before clients are, and must
-        be quick and never raise.
+        Args:
+            cold: Reads old messages that are stored only in Postgres.
+            note: Called for each change to a context, before clients are notified. It must be fast
+                and must not raise.
+            lag: Returns how much data is still waiting to be copied to Postgres.
         """
         self.histories.cold = cold
         self._archive_note = note
@@ -342,11 +345,12 @@ class Node:
     # --- start and stop ---------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Recover from the disk and serve.
+        """Load the node's data from disk, and start accepting requests.
 
-        Raises `StorageError` if the data directory cannot be used or another process uses it,
-        `StoreRemoved` if the cluster removed this node, and RuntimeError if the node cannot listen
-        for other nodes or join them.
+        Raises:
+            StorageError: The data directory is unusable, or another process is using it.
+            StoreRemoved: This node has been removed from its cluster.
+            RuntimeError: The node cannot listen for its peers or join them.
         """
         try:
             await self._open()
@@ -421,8 +425,12 @@ class Node:
         self.state.open()
 
     async def stop(self, failure: BaseException | None = None) -> None:
-        """Transfer leaderships, store all changes and close. New requests are refused, so the
-        caller should let running ones finish first. A `failure` is reported to the other nodes."""
+        """Shut down gracefully: hand Raft leadership to other nodes, flush all changes, and close
+        the databases. Let running requests finish before calling this.
+
+        If an error caused the shutdown, pass it as `failure`, and the other nodes are told about
+        it.
+        """
         self.state.close("The node is stopping.")
         if failure is None:
             self.health.note_stop()
@@ -457,14 +465,15 @@ class Node:
         await self._maintenance_worker.run(lambda: None)
 
     async def _leave(self) -> None:
-        """Close the connections to other nodes. Call this after pending writes are settled, as they
-        may need a majority."""
+        """Close the connections to other nodes. Call this only after pending writes have finished,
+        because they need those nodes to commit."""
         if self.cluster is not None:
             await self.cluster.connections.stop()
 
     def _log_failed(self, error: BaseException) -> None:
-        """Handle an error of the Raft log's storage. After a full disk or corruption, the node
-        reloads its state from disk. Any other error ends the process (promise P10)."""
+        """Handle a storage error in the Raft log. After a full disk or corruption, the node reloads
+        its state from disk. Any other error ends the process (rule P10 in
+        docs/internals/rules.md)."""
         is_full = isinstance(error, DiskFull)
         self.state.close(
             "The disk is full; writes are refused until there is space."
@@ -478,8 +487,8 @@ class Node:
             self.tasks.spawn(self._start_over(), "start over")
 
     async def _start_over(self) -> None:
-        """Wait for free space, then discard the memory and recover from the disk, as a restart
-        does."""
+        """Recover from a full disk or a corrupt Raft log without restarting the process. Waits
+        until the disk has space, then discards all in-memory state and reloads it."""
         disk, data_dir = self.options.disk, str(self.options.data_dir)
         while True:
             await asyncio.sleep(self.options.retry_full_disk_s)
@@ -529,8 +538,8 @@ class Node:
             self.cluster.consistency_checks.note(replica, mark)
 
     async def _compare(self, replica: Replica) -> bool:
-        """Compare a replica with the shard's other replicas, for the periodic integrity check.
-        Returns False if the comparison gave no result."""
+        """Compare a replica's data with that of the shard's other replicas, and stop the replica if
+        it differs from the majority. Returns False if the comparison was inconclusive."""
         try:
             return self.admin is None or note_comparison(
                 replica, await self.admin.compare(replica.shard)

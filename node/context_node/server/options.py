@@ -38,8 +38,8 @@ CACHES_BYTES_MIN = 32 * MIB
 
 @dataclass(frozen=True, kw_only=True)
 class NodeOptions(Settings):
-    """A node's settings, extended by the values that `node_options` derives from them and by hooks
-    for tests."""
+    """Everything that configures a node: the user's settings, values computed from them (such as
+    cache sizes), and hooks for tests."""
 
     bucket: Destination | None = None
     """The bucket that stores files attached to messages, or None to keep them on the nodes'
@@ -49,7 +49,7 @@ class NodeOptions(Settings):
     memory_bytes: int = 512 << 20
     """The memory that the process may use: `memory_limit`, or the limit of its container."""
     window_cache_bytes: int = 64 << 20
-    """Maximum size of the cache of rendered windows."""
+    """Maximum size of the cache of windows that are already formatted for a model."""
     state_cache_bytes: int = 64 << 20
     """Total size of the SQLite page caches of all shards."""
     retry_full_disk_s: float = 1.0
@@ -67,9 +67,9 @@ class NodeOptions(Settings):
 
     @property
     def rules(self) -> Rules:
-        """The configured limits that affect a write's result, such as the maximum size of metadata.
-        They are stored with the write in the Raft log, so replicas with different settings still
-        get the same result."""
+        """The configured limits that can affect the outcome of a write, such as the maximum
+        metadata size. Each write carries them in the Raft log, so that all replicas apply it
+        identically even if their own settings differ."""
         return Rules(
             window_items_max=self.window_items_max,
             keys_max=self.idempotency_keys_max,

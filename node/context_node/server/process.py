@@ -1,12 +1,13 @@
 """Runs a node as a server process, with its HTTP API and background jobs, until a signal stops it.
 
-On a signal, the node first fails its readiness probe, but serves for `drain_s` more so that load
-balancers can notice. Then it refuses new requests, finishes current ones, stores everything and
-exits with 0. A second signal exits at once.
+On SIGTERM or SIGINT, the node fails its readiness probe but keeps serving for `drain_s` seconds, so
+that load balancers can react. It then finishes the running requests, flushes its data and exits
+with code 0. A second signal ends it immediately.
 
-A failed start ends with one sentence and exit code 2, and a disk failure while serving with one log
-line and exit code 1. Neither shows a traceback. API keys, certificates and the cluster secret are
-read again when their files change.
+A failed start exits with code 2, and a disk failure while serving exits with code 1. Both print a
+short message instead of a traceback.
+
+API keys, certificates and the cluster secret are reloaded when their files change.
 """
 
 import asyncio
@@ -62,8 +63,8 @@ from context_windows.models.catalog import model_profile
 logger = logging.getLogger("contextstore.process")
 
 SWITCH_INTERVAL_S = 0.0005
-"""Maximum time that a thread holds the interpreter while the event loop waits. Python's default is
-ten times as long."""
+"""The value for `sys.setswitchinterval`. It is a tenth of Python's default, so that a worker thread
+holding the GIL delays the event loop less."""
 AFTER_CORRUPTION = (
     "The files are kept. Restore a backup, or make one of what is intact with `contextstore backup"
     " create DESTINATION --from-data-dir DIR`."
@@ -73,17 +74,15 @@ STOP_TIMEOUT_S = 30.0
 """How long a graceful shutdown may take before the process exits by force. The setting `drain_s`
 and the request timeout are added to this time."""
 
+# A burst of a few hundred requests allocates fewer objects than the first value. The other two
+# delay a full collection until two million objects have survived.
 GC_THRESHOLDS = (30_000, 1, 40)
 """Arguments for `gc.set_threshold` that make Python's garbage collector run rarely. A collection
-blocks the event loop and frees little, because requests leave almost no reference cycles.
-
-The first value exceeds the objects of a few hundred waiting requests, so a burst does not trigger a
-collection. The others delay a full collection until two million objects have survived.
-"""
+blocks the event loop and frees little, because requests leave almost no reference cycles."""
 
 FILES_RESERVED = 160
-"""Open files reserved for the log, listening sockets, pipes, and connections that are being
-refused."""
+"""The file descriptors set aside for the Raft log, listening sockets, pipes, and briefly accepting
+connections in order to refuse them."""
 
 FILES_PER_SHARD = 3
 """The file descriptors to reserve for each shard: its SQLite database, and the `-wal` and `-shm`
@@ -137,7 +136,7 @@ def run_process(settings: Settings, *, warnings: Iterable[str] = (), is_dev: boo
 
 
 def log_internal_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log an error that no part of the node has expected."""
+    """Log an unhandled exception. This is the event loop's exception handler."""
     logger.error(
         "%s",
         context.get("message"),
@@ -283,8 +282,8 @@ def allowed_hosts(settings: Settings) -> tuple[str, ...]:
 
 
 def connections_max(settings: Settings) -> int:
-    """Return the setting `connections_max`, or fewer, with a warning, if the limit of open files
-    does not allow as many."""
+    """Return the maximum number of HTTP connections. This is the configured value, unless the
+    process's limit on open files forces a lower one, which logs a warning."""
     files_max = raise_files_limit()
     allowed = connections_within(files_max, settings.shards)
     if allowed >= settings.limits.connections_max:
@@ -314,10 +313,11 @@ def raise_files_limit() -> int:
 
 
 def connections_within(files_max: int, shards: int) -> int:
-    """Return the number of connections that a limit of `files_max` open files allows, at least
-    CONNECTIONS_MIN.
+    """Return how many HTTP connections fit within a limit of `files_max` open files, but at least
+    `CONNECTIONS_MIN`.
 
-    Files for the databases are reserved first: many clients must not make a write to disk fail.
+    File descriptors for the databases are set aside first, so that a flood of clients cannot make a
+    disk write fail.
     """
     if files_max == resource.RLIM_INFINITY:
         return 2**31
@@ -347,7 +347,8 @@ async def listen(app: web.Application, settings: Settings, tls: Credentials | No
 
 
 async def start_or_stop(node: Node, shutdown: Shutdown) -> None:
-    """Start the node, and return early if the process must stop. Raises as `Node.start`."""
+    """Start the node, but give up early if a shutdown is requested meanwhile. Errors from
+    `Node.start` propagate."""
     starting = asyncio.ensure_future(node.start())
     stopping = asyncio.ensure_future(shutdown.requested.wait())
     try:
@@ -362,7 +363,7 @@ async def start_or_stop(node: Node, shutdown: Shutdown) -> None:
 
 @contextmanager
 def explained_start_errors(settings: Settings) -> Iterator[None]:
-    """Turn the errors of a start into `CannotStart`, with a message that says what to do."""
+    """Convert startup errors to `CannotStart`, with a message that tells the user what to do."""
     directory = settings.data_dir
     try:
         yield
@@ -425,7 +426,8 @@ async def report_ready(settings: Settings, node: Node, server: HttpServer, is_de
 
 
 def notify_systemd() -> None:
-    """Report readiness to a unit of `Type=notify`, as sd_notify(3) describes."""
+    """Tell systemd that the node is ready, if it runs as a `Type=notify` service. See
+    sd_notify(3)."""
     if path := os.environ.get("NOTIFY_SOCKET"):
         # A container may inherit the variable without the socket.
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -520,7 +522,8 @@ class Reloaded:
     name: str
     held: Reloadable
     complaint: str = ""
-    """The last error, so that each is logged only once."""
+    """The message of the last failed reload, kept so that the same error is not logged
+    repeatedly."""
 
     def reload(self, *, only_if_changed: bool) -> None:
         """Reload the keys, certificate or secret from disk, and log whether that worked."""

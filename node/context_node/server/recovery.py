@@ -1,6 +1,7 @@
-"""Recovers the replicas of a node from its data directory.
+"""Loads a node's replicas from its data directory, at startup and after a disk fault.
 
-The recovered data is durable before the node serves (P9).
+Everything loaded is made durable before the node serves requests (rule P9 in
+docs/internals/rules.md).
 """
 
 import asyncio
@@ -45,8 +46,11 @@ class Recovery:
     async def open(
         self, make_engine: Callable[[LogStore], Engine], *, is_process_start: bool
     ) -> tuple[Engine, LogNotes]:
-        """Read the Raft log, join the cluster and open the replicas. On failure, close all files
-        and ports, and raise one of the errors that `Node.start` lists."""
+        """Read the Raft log, join the cluster and open the replicas.
+
+        Returns the Raft engine, and the node's own metadata that is stored with the log. On
+        failure, this closes all files and ports and raises the same errors as `Node.start`.
+        """
         store, cluster = self.store, self.cluster
         store.directory.create()
         now_ms = self.now_ms()
@@ -75,11 +79,11 @@ class Recovery:
         return engine, log.notes
 
     def replace_corrupt_log(self, error: StorageCorrupt) -> bool:
-        """Replace the node's corrupt Raft log with an empty one. Returns False, and replaces
-        nothing, if `error` is about another file or no other node has the data.
+        """Replace the node's corrupt Raft log with an empty one, so that it can rejoin its cluster.
 
-        The node then rejoins the cluster without its replicas. Using them would be unsafe, because
-        their votes and entries were lost with the log (promise P14).
+        The node gives up its replicas, because their Raft votes and entries were lost with the log
+        (rule P14 in docs/internals/rules.md). Returns False, with nothing replaced, if `error`
+        concerns another file or no other node has the data.
         """
         directory = self.store.directory
         if error.path != directory.log_path:
@@ -92,8 +96,8 @@ class Recovery:
         return True
 
     async def catch_up(self, engine: Engine) -> None:
-        """At startup, wait until each shard whose only voter is this node has elected it as leader
-        and replayed its Raft log."""
+        """At startup, wait until the shards that have no other Raft voter are ready: this node must
+        become their leader and replay their logs."""
         replicas = engine.replicas
         # Replayed entries may change the voters, so the list is computed again in each round.
         while waiting := [

@@ -1,11 +1,11 @@
 """Decides when the shards that this node leads are copied to the Postgres archive.
 
-The archiver works in rounds. In each round, every shard gets a *turn*: a task that copies a few
-batches. After Postgres has committed a batch, the progress is recorded in the shard's Raft log
-(`NoteArchived`), so a new leader continues right after the confirmed messages. Rows that an old
-leader wrote beyond them are left unchanged.
+The archiver runs in a loop. Each round starts one task per shard, called a *turn*, which copies a
+few batches of messages. After Postgres commits a batch, the progress is saved in the shard's Raft
+log, so that a new leader knows where to continue. If the new leader copies a message again, the
+existing row is left unchanged.
 
-A failing archive delays only the copying, never a client's write. A problem with one shard delays
+A Postgres outage delays only the copying, never a client's write. A problem with one shard delays
 only that shard.
 """
 
@@ -39,33 +39,32 @@ SPREAD, SPREAD_MAX_S = 0.8, 5.0
 are spread over `SPREAD * min(flush interval, SPREAD_MAX_S)` seconds."""
 
 BATCHES_AT_ONCE = 4
-"""Maximum number of batches that one shard writes to Postgres before the archiver looks at all
-shards again."""
+"""Maximum number of batches of messages that a shard writes to Postgres in a row. Any remaining
+messages wait for the next pass over all shards."""
 
 CAUSES_OF_ONE_SHARD = frozenset({"differs", "fenced"})
 """The values of `ArchiveError.cause` that concern only one shard. After such an error, the archiver
 keeps its connection and continues with the other shards."""
 
 LOGGED_MAX = 100
-"""Maximum number of error texts remembered to avoid logging duplicates. Postgres may put numbers
-into its errors, so there can be any number of different texts."""
+"""The archiver remembers error messages so that it logs each only once. This limits how many it
+remembers, because Postgres can produce any number of different messages."""
 
 COUNT_EVERY_S = 1.0
-"""Seconds between updates of the count of unarchived messages, while the archiver waits to retry
-after a failure."""
+"""How often, in seconds, to refresh the count of unarchived messages while Postgres is failing."""
 
 PING_S = 10.0
-"""After this long without a batch the archiver pings Postgres, so that an outage or a changed
-password is noticed before the next write."""
+"""Seconds between pings to Postgres while there is nothing to write. The pings reveal an outage or
+a changed password early."""
 
 LATE_ENDS_SHARE = 0.75
-"""The warning about archive lag ends when the backlog falls to this fraction of `lag_warn_bytes`,
-so that a backlog near the limit does not repeat the warning."""
+"""A node warns when its unarchived messages exceed the setting `lag_warn_bytes`. The warning is
+cleared only when they fall to this fraction of that limit, so that it does not flap."""
 
 
 @dataclass(slots=True)
 class _Retry:
-    """The scheduled retry for a shard whose copying failed although Postgres was reachable."""
+    """When and why to retry copying one shard to Postgres after a failure."""
 
     again_at: float
     """When to retry, on the event loop's clock."""
@@ -78,11 +77,14 @@ class _Retry:
 class Archiver:
     """Copies new messages to Postgres in the background, for the shards that this node leads.
 
-    Keep `run` running, and call `note` whenever a context changes. Failures are retried and
+    Start `run` as a task, and call `note` whenever a context changes. Failures are retried and
     reported in `health`, never raised.
 
-    The archiver opens and closes `archive`, and calls `cluster_id` at each connection. `now_ms`
-    returns Unix milliseconds, and `jitter` random numbers in [0, 1).
+    Args:
+        archive: The Postgres client, which the archiver opens and closes itself.
+        cluster_id: Returns this cluster's id. It is called on every connect.
+        now_ms: Returns the current time in Unix milliseconds.
+        jitter: Returns a random number in [0, 1), to vary the retry delays.
     """
 
     def __init__(
@@ -103,8 +105,8 @@ class Archiver:
         self._cluster_id, self._now_ms, self._jitter = cluster_id, now_ms, jitter
         self._led: dict[int, LedShard] = {}
         self._turns: dict[int, asyncio.Task[TurnResult]] = {}
-        """The running copy task of each shard. A task that waits for Postgres does not delay the
-        other shards."""
+        """The task that is currently copying each shard to Postgres, by shard number. Each shard
+        has its own task, so that a slow one does not delay the others."""
         self._retries: dict[int, _Retry] = {}
         self._free = asyncio.Semaphore(options.shards_at_once)
         self._loop = asyncio.get_running_loop()
@@ -142,8 +144,8 @@ class Archiver:
 
     @property
     def lag_s(self) -> float:
-        """Age in seconds of the oldest unarchived message, even if an earlier leader accepted
-        it."""
+        """Age in seconds of the oldest unarchived message in the shards that this node leads, or 0
+        if there is none."""
         oldest = min(
             (since for backlog in self._backlogs() if (since := backlog.oldest_ms) is not None),
             default=None,
@@ -152,8 +154,8 @@ class Archiver:
 
     @property
     def lost_contexts(self) -> int:
-        """Number of contexts with messages that the archive has lost and the nodes no longer
-        store."""
+        """Number of contexts with lost messages: the nodes deleted them after archiving them, but
+        they are now missing from Postgres too."""
         return sum(len(led.lost) for led in self._led.values())
 
     def _backlogs(self) -> Iterator[Backlog]:
@@ -187,7 +189,8 @@ class Archiver:
             await self._archive.close()
 
     async def _wait(self, until: float) -> None:
-        """Sleep until the next round of copying, and ping Postgres regularly during a long wait."""
+        """Sleep until the event loop's clock reaches `until`, pinging Postgres regularly. Returns
+        early if the Postgres URI changes."""
         while until - self._loop.time() > PING_S:
             await asyncio.sleep(PING_S)
             if await self._has_new_uri():
@@ -196,8 +199,8 @@ class Archiver:
         await asyncio.sleep(max(0.0, until - self._loop.time()))
 
     async def _has_new_uri(self) -> bool:
-        """Return whether the file with the Postgres URI has changed. If so, cancel the running
-        copies and have the next round reconnect at once."""
+        """Return whether the configured Postgres URI has changed. If so, cancel all copying in
+        progress and schedule an immediate reconnect."""
         if has_changed := self._secret.has_changed():
             await self._end_turns()
             self._is_open, self._retry_at = False, 0.0
@@ -231,12 +234,10 @@ class Archiver:
         self._turns.clear()
 
     async def _round(self) -> bool:
-        """Start copying each shard that this node leads to Postgres, unless its last copy is still
-        running, and collect the results. Returns True if the caller should repeat this without a
-        pause.
+        """Make one pass over the shards that this node leads, copying their new messages to
+        Postgres.
 
-        A copy's error is raised only if it may affect all shards, such as a lost connection, and no
-        shard could write.
+        Returns True if there is more to do, so the caller should call again without a pause.
         """
         led = await self._find_led()
         await self._has_new_uri()
@@ -257,6 +258,8 @@ class Archiver:
             for error in errors
             if not (isinstance(error, ArchiveError) and error.cause in CAUSES_OF_ONE_SHARD)
         ]
+        # If some shard could write, Postgres is reachable, and the failed shards retry on their
+        # own.
         if shared and not has_written:
             raise shared[0]
         await self._check_connection(has_written)
@@ -268,8 +271,9 @@ class Archiver:
         return any(turn.has_more for turn in ended.values())
 
     async def _collect_turns(self) -> dict[int, TurnResult]:
-        """Wait up to one flush interval for the shards' copy tasks, and return the results of those
-        that have finished. The others keep running."""
+        """Wait for the tasks that are copying shards to Postgres, and return their results by shard
+        number. A task that takes longer than the setting `flush_s` is left out and keeps
+        running."""
         if self._turns:
             await asyncio.wait(self._turns.values(), timeout=self._options.flush_s)
         done = {
@@ -281,8 +285,8 @@ class Archiver:
         return {shard: task.result() for shard, task in done.items() if not task.cancelled()}
 
     def _note_success(self) -> None:
-        """Mark the archive as healthy after copying without errors, unless it has lost messages or
-        is too far behind."""
+        """Update the archive's health status after copying has succeeded. The status stays
+        unhealthy if Postgres is missing old messages, or if too many new ones are waiting."""
         if self.health.view.cause not in ("", "hole", "late"):
             logger.info("the archive is connected", extra={"event": "archive_connected"})
         # This is checked before the lag, which it can cause: the messages of these contexts stay
@@ -341,9 +345,8 @@ class Archiver:
             self._retries[shard] = _Retry(again_at, number, str(error))
 
     async def _find_led(self) -> dict[int, Replica]:
-        """Return the shards that this node leads. If it has just become a shard's leader, first
-        scan that shard for unarchived messages. This needs no Postgres, so the lag is still
-        reported during an outage."""
+        """Return the replicas that are leaders on this node, by shard number. A replica that has
+        just become the leader is first scanned for unarchived messages."""
         # Until a new leader has applied an entry of its own term, it may not know which archive its
         # shard uses.
         led = {
@@ -374,6 +377,7 @@ class Archiver:
                         error,
                         extra={"event": "archive_shard_delayed"},
                     )
+        # Nothing above needs Postgres, so the lag is reported even during an outage.
         self._log_if_late()
         return led
 
@@ -425,8 +429,8 @@ class Archiver:
 
 
 def as_archive_error(error: BaseException) -> ArchiveError:
-    """Convert any error from copying to an `ArchiveError`. Unexpected errors are logged, and the
-    node keeps running because it never depends on the archive."""
+    """Convert any exception to an `ArchiveError`, so that the archiver can retry instead of
+    crashing the node. Exceptions of other types are logged as unexpected."""
     if isinstance(error, ArchiveError):
         return error
     log_unexpected(logger, "the archiver", error)

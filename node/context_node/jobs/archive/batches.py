@@ -1,14 +1,11 @@
-"""Tracks the messages of a shard that are not archived yet, and groups them into batches.
+"""Tracks which messages of a shard are not in Postgres yet, and groups them into batches.
 
-A batch has the next messages of several contexts, and the progress to record once Postgres has
-committed them. Each context's messages are ordered by seq and begin right after the archived ones.
-Only messages of this or an earlier batch are recorded as archived or *trimmed*, which means deleted
-from the nodes (H6).
+A batch is written in one transaction, and can cover several contexts. Each context's messages are
+copied in seq order, without gaps. A message is never deleted from the nodes before Postgres has
+committed it (promise H6 in docs/promises.md).
 
-The backlog keeps running totals, so counting an append is cheap. A new leader rebuilds the backlog
-from replicated state alone, so the age of the oldest message survives a change of leader. It
-estimates each context's size from the first messages, because reading them all would cost as much
-as copying them.
+The queue of waiting contexts is kept in memory, and a new leader rebuilds it by scanning the shard.
+Its byte counts are then estimates, because reading every message would cost as much as copying it.
 """
 
 import asyncio
@@ -42,9 +39,8 @@ from context_node.state.shard.context import (
 from context_node.storage.databases.rows import ContextRow
 
 TRIMMED_AT_ONCE = 2_000
-"""Maximum number of messages to delete from the nodes' disks at a time, once they are in the
-archive. Other requests wait during a deletion, and millions of messages can become due when the
-setting `tail_keep` is lowered."""
+"""Maximum number of archived messages to delete from the nodes' disks in one step. A deletion
+blocks other requests, so it must stay short even when millions of messages are due."""
 
 SAMPLED = 4
 """Number of a context's unarchived messages that are read to estimate their total size."""
@@ -53,12 +49,10 @@ NOTHING = (0, 0, 0)
 
 
 class Backlog:
-    """The queue of a shard's contexts that wait to be archived. Iterating yields their ids, and
-    `messages` and `bytes` are the pending totals.
+    """The queue of a shard's contexts that are waiting to be copied to Postgres.
 
-    The callback `is_behind` decides whether a context belongs in the queue. Besides new messages,
-    the reason can be changed settings, or archived messages that are due for deletion from the
-    nodes.
+    Iterating yields the context ids. `messages` and `bytes` are the number and size of all waiting
+    messages. The callback `is_behind` returns whether a context still belongs in the queue.
     """
 
     def __init__(
@@ -71,9 +65,9 @@ class Backlog:
         """For each context id: the arrival time of its oldest unarchived message (Unix ms), the
         number of such messages, and their size in bytes."""
         self._sealing: dict[str, int] = {}
-        """When each context's streaming answer times out (Unix ms), by context id. The context is
-        queued again at that time, because only final messages are written to the archive's messages
-        table."""
+        """When each context's streaming answer times out (Unix ms), by context id. An answer is not
+        archived as a message while it can still grow, so the context is queued again at that
+        time."""
 
     def __iter__(self) -> Iterator[str]:
         for context_id in [
@@ -84,9 +78,11 @@ class Backlog:
         return iter(self._waiting)
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Queue a changed context for archiving, and add its new messages (`bodies`, possibly none)
-        to the totals. `grown` means that the first of them is not new, but a streaming answer that
-        got more text."""
+        """Queue a changed context for archiving.
+
+        `bodies` are its new messages as JSON, if any. Pass `grown=True` if the first of them is an
+        existing streaming answer that received more text, so that it is not counted twice.
+        """
         since, messages, size = self._waiting.get(context_id, NOTHING)
         if grown and messages:
             bodies = bodies[1:]
@@ -112,8 +108,9 @@ class Backlog:
         )
 
     def copied(self, replica: Replica, context: Context | None, context_id: str, size: int) -> None:
-        """Subtract `size` newly archived bytes from a context's backlog. If more is pending, the
-        context moves to the end of the queue, so that a long history does not delay others."""
+        """Update the queue after `size` bytes of a context's messages were written to Postgres. If
+        the context has more to copy, it moves to the back, so that a long chat does not delay
+        others."""
         _, _, before = self._waiting.get(context_id, (0, 0, 0))
         self.drop(context_id)
         if context is not None and (at_ms := context.meta.seals_at_ms) is not None:
@@ -132,7 +129,8 @@ class Backlog:
         )
 
     def add_found(self, replica: Replica, stored: Context | ContextRow) -> None:
-        """Queue a context that a scan of the shard has found, if it needs archiving."""
+        """Queue a stored context if it needs archiving. A new leader calls this for every context
+        of its shard to rebuild the queue."""
         meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
         if meta.seals_at_ms is not None:
             self._sealing[stored.id] = meta.seals_at_ms
@@ -164,13 +162,13 @@ class BatchLimits:
     over several transactions."""
 
     messages: int = 1_000
-    """Maximum number of messages in one write to the archive. It also limits the number of
-    contexts."""
+    """Maximum number of messages, and also of contexts, written to Postgres in one transaction."""
     bytes: int = 8 << 20
-    """The size in bytes at which a batch for the archive is full. The limit keeps the encoding of a
-    batch, about 2 µs per message, from blocking the event loop for long."""
+    """The size in bytes at which no more messages are added to a Postgres transaction. Encoding
+    them blocks the event loop (about 2 µs per message), so transactions must stay small."""
     tail_keep: int | None = None
-    """Number of the newest messages of a context that stay on the nodes; None keeps all."""
+    """How many of each context's newest messages stay on the nodes' disks after being archived.
+    None keeps all."""
 
     def is_behind(self, meta: ContextMeta, archive_epoch: int) -> bool:
         """Return whether a context has changes to archive, or archived messages to delete from the
@@ -183,8 +181,8 @@ class BatchLimits:
         )
 
     def trim_to(self, meta: ContextMeta, archived_seq: int) -> int:
-        """Return the last seq that the nodes may delete once the archive has all messages up to
-        `archived_seq`."""
+        """Return the seq of the newest message that may be deleted from the nodes' disks, given
+        that Postgres has the context's messages up to `archived_seq`."""
         keep = self.tail_keep
         return (
             meta.archive.trimmed_seq
@@ -200,20 +198,22 @@ class ContextFiles(NamedTuple):
     """The context's id and its incarnation, a number that distinguishes it from deleted contexts
     with the same id."""
     changes: int
-    """A counter of changes to the context's files, which shows whether to copy them again."""
+    """How many times the context's attachments have changed. If the count is the same as when they
+    were last archived, they need not be copied again."""
     sizes: dict[bytes, int]
     """The size of each file in bytes, by its digest."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """The rows to write to Postgres in one transaction, and the progress to record afterwards."""
+    """The rows to write to Postgres in one transaction. `positions` says how far each context will
+    be archived once that transaction commits."""
 
     messages: list[ArchivedMessage] = field(default_factory=list)
     contexts: list[ArchivedContext] = field(default_factory=list)
     files: list[ContextFiles] = field(default_factory=list)
-    """The attached files to archive with this batch, for each of its contexts that has ever had a
-    file."""
+    """The file attachments of each context in this batch. Contexts that never had an attachment are
+    left out."""
     positions: list[Archived] = field(default_factory=list)
     sizes: dict[str, int] = field(default_factory=dict)
     """The size in bytes of the batch's messages, by context id."""
@@ -223,7 +223,7 @@ class Batch:
     the archive."""
 
     def is_full(self, limits: BatchLimits) -> bool:
-        """Whether the batch takes no more messages."""
+        """Return whether the batch has reached one of its size limits."""
         return (
             len(self.messages) >= limits.messages
             or len(self.contexts) >= limits.messages
@@ -236,8 +236,8 @@ class Batch:
     ) -> None:
         """Add a context's next unarchived messages to the batch.
 
-        `again` is normally None. If the archive has lost messages, it is the last seq still there,
-        and copying restarts after that seq.
+        `again` is normally None. If Postgres has lost messages, pass the last seq that it still
+        has, and copying restarts from there.
         """
         meta, epoch = context.meta, replica.machine.archive_epoch
         held = archived_upto(meta, epoch) if again is None else again
@@ -264,8 +264,8 @@ class Batch:
     def _take(
         self, replica: Replica, context: Context, held: int, last: int, bytes_max: int
     ) -> int:
-        """Add the messages with seqs in (`held`, `last`], until the batch reaches `bytes_max`.
-        Returns the last seq that was added."""
+        """Add a context's messages from seq `held + 1` through `last` to the batch, stopping early
+        if the batch reaches `bytes_max`. Returns the seq of the last message added."""
         meta = context.meta
         copied, before = held, self.bytes
         taken = []
@@ -301,12 +301,14 @@ async def next_batch(
     again: Mapping[str, int],
     on_idle: Callable[[str], None],
 ) -> Batch:
-    """Collect the next messages to write to the archive from the contexts in `waiting`, in that
-    order, until the batch is full.
+    """Collect the next batch of a shard's messages to write to Postgres.
 
-    If the archive has lost messages of a context, `again` has the seq after which to copy them
-    again. `on_idle` is called with the id of each context that has nothing left to archive. Other
-    tasks may run between two contexts, but never while one is read.
+    Args:
+        replica: The shard's replica on this node.
+        waiting: The ids of the contexts to take messages from, in order.
+        limits: The maximum size of the batch.
+        again: For each context whose messages Postgres has lost, the last seq that it still has.
+        on_idle: Called with the id of each context that turns out to have nothing to archive.
     """
     batch = Batch()
     for context_id in waiting:
@@ -321,6 +323,7 @@ async def next_batch(
             on_idle(context_id)
         else:
             batch.add(replica, context, limits, again.get(context_id))
+            # Yield only between contexts, so that each is read in a consistent state.
             await asyncio.sleep(0)
     return batch
 

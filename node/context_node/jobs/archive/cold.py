@@ -1,10 +1,10 @@
-"""Reads old messages that the nodes no longer store from the Postgres archive, with a small cache.
+"""Reads old messages from the Postgres archive after they were deleted from the nodes' disks.
 
-If Postgres is down, a read fails within seconds and delays no other request. A missing message is
-an error, never a shorter history.
+Results are cached. If Postgres is down, a read fails within seconds and delays no other request. If
+a message is missing, the read fails instead of returning an incomplete history.
 
-Erasing data removes its context from the cache. An erasure takes a moment to reach Postgres, so the
-caller must still redact the messages that it gets.
+When a user erases a message, Postgres keeps its text for a moment longer. Callers must therefore
+redact erased messages themselves.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ READ_BYTES = 4 << 20
 queries."""
 
 WAITING_MAX = 64
-"""Maximum number of reads that wait for Postgres. Without a limit they would fill the node's slots
-for requests while Postgres is down, and writes would be refused."""
+"""Maximum number of reads that may wait for Postgres at once. Without this limit, an outage would
+use up the node's allowance of concurrent requests, and writes would be refused too."""
 
 RETRY_S = 1.0
 """For this many seconds after a failed read from Postgres, further reads fail immediately instead
@@ -39,8 +39,10 @@ of each waiting for a timeout."""
 
 
 class ColdReads:
-    """Reads the messages that only the archive still has. `cluster_id` is called at each
-    connection, to check that the archive is this cluster's."""
+    """Reads and caches old messages that are now stored only in the Postgres archive.
+
+    `cluster_id` returns this cluster's id, which is used to reject another cluster's archive.
+    """
 
     def __init__(
         self, archive: Postgres, cluster_id: Callable[[], str], *, cache_bytes: int = CACHE_BYTES
@@ -62,8 +64,11 @@ class ColdReads:
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read a context's messages with seqs in [first, last] from the cache or the archive. The
-        result may stop early, but has at least one message. Raises `ArchiveUnavailable`."""
+        """Read a context's archived messages from seq `first` through `last`.
+
+        A large range may be returned only in part, but always with at least one message. Raises
+        `ArchiveUnavailable` if the messages cannot be read.
+        """
         wanted = range(last, first - 1, -1) if descending else range(first, last + 1)
         by_seq = self._cached(context_id, incarnation).by_seq
         if kept := [by_seq[seq] for seq in takewhile(by_seq.__contains__, wanted)]:
@@ -160,8 +165,8 @@ class ColdReads:
                 self._is_open = True
 
     def forget(self, context_id: str) -> None:
-        """Remove a context's messages from the cache after an erasure. Reads that are in progress
-        will not cache their results."""
+        """Drop a context's cached messages, so that text that a user has erased does not linger in
+        memory. Reads that are in progress will not cache their results."""
         self._purges += 1
         self._cache.pop(context_id, None)
 
@@ -175,8 +180,8 @@ class _RecentFailure(ArchiveError):
 
 
 def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | None:
-    """Check that messages read from the archive are well-formed, and follow the `wanted` seqs
-    without a gap. Returns the cause and description of a problem, or None."""
+    """Check that the messages read from Postgres are well-formed and that none was skipped. Returns
+    None if so, and otherwise an (error code, description) pair."""
     if not found or [one.seq for one in found] != list(wanted[: len(found)]):
         return "hole", "the archive lacks confirmed messages"
     # Anyone with access to Postgres can edit its rows, and these messages can get into a window and

@@ -1,10 +1,10 @@
-"""Connections to Postgres, direct or through a pooler such as PgBouncer, which is detected.
+"""Opens connections to Postgres, either directly or through a pooler such as PgBouncer.
 
-In transaction mode a pooler runs each transaction in any free session. A session that others use
-too must therefore keep no prepared statement and no setting after a transaction.
+A pooler shares each Postgres session among several clients. When one is detected, we therefore
+avoid cached prepared statements and session-level settings.
 
-URIs have libpq's form (PostgreSQL, "Connection Strings"). Errors never quote a URI, because any
-part of it may be part of the password.
+URIs have libpq's form (PostgreSQL manual, "Connection Strings"). Errors never quote a URI, because
+that could leak the password.
 """
 
 import ipaddress
@@ -48,10 +48,11 @@ class Connector:
         self.has_pooler = False
 
     async def __call__(self, dsn: str, *, command_timeout: float, **how: Any) -> Any:
-        """Connect with the arguments of `asyncpg.connect`, and raise its errors.
+        """Open a connection, with the same arguments and errors as `asyncpg.connect`.
 
-        The server also ends each statement after `command_timeout` seconds. Behind a pooler it does
-        so only if the transaction sets this timeout itself.
+        `command_timeout` (seconds) also becomes the session's `statement_timeout`. That is not
+        possible behind a pooler such as PgBouncer, where the caller must set it in each
+        transaction.
         """
         how["command_timeout"] = command_timeout
         if not self.has_pooler:
@@ -74,8 +75,9 @@ class Connector:
 async def open_pool(
     dsn: str, connector: Connector, size_max: int, timeout_s: float, command_timeout_s: float
 ) -> Any:
-    """A pool of at most `size_max` connections. It connects at the first query, within `timeout_s`.
-    Raises asyncpg's errors, and `ArchiveError` for an invalid URI."""
+    """Create an asyncpg pool of at most `size_max` connections, which are opened on demand.
+    `timeout_s` limits each attempt to connect. Raises asyncpg's errors, or `ArchiveError` for an
+    invalid URI."""
     return await asyncpg.create_pool(
         usable(dsn),
         min_size=0,
@@ -89,7 +91,8 @@ async def open_pool(
 
 
 def usable(given: str) -> str:
-    """The URI without the parameters that asyncpg does not know. Raises `ArchiveError`."""
+    """Return a Postgres URI without the libpq parameters that asyncpg does not support. Raises
+    `ArchiveError` if `given` is not a Postgres URI."""
     uri = given.strip()
     if not uri:
         raise ArchiveError("login", f"the URI of the archive is empty; {HOW}")
@@ -119,11 +122,8 @@ def uri_errors() -> Iterator[None]:
 
 
 def unchecked_hosts(given: str) -> list[str]:
-    """Return the remote hosts in a Postgres URI, if the URI's settings skip the verification of
-    their TLS certificates.
-
-    Every host name except `localhost` counts as remote. An invalid URI gives an empty list.
-    """
+    """Return the remote hosts that a Postgres URI would connect to without verifying their TLS
+    certificates. An invalid URI gives an empty list."""
     try:
         uri = urlsplit(given.strip())
     except ValueError:

@@ -1,10 +1,10 @@
-"""Copies one batch of a shard to the archive, then records the progress in the shard's log.
+"""Copies a batch of a shard's messages to Postgres, then saves the progress in the Raft log.
 
-Nothing is recorded before Postgres has committed it. Each batch also checks that the archive still
-has everything it had confirmed, so that the nodes never delete the only copy of a message (H6).
+The nodes may delete archived messages, and must never delete the only copy (promise H6 in
+docs/promises.md). So progress is saved only after Postgres has committed. Each write also checks
+that Postgres has not lost the earlier ones.
 
-New files are written before the batch, and files that a context no longer has are erased after it.
-So every archived message has its files.
+Attachments are copied before their messages, so that no archived message refers to a missing file.
 """
 
 import logging
@@ -34,13 +34,12 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.archive")
 
 LOST_AGAIN_MS = 60_000
-"""If the archive has lost the only copy of some messages, an administrator must restore its rows.
-This is the interval between checks whether they are back."""
+"""How often, in milliseconds, to check whether messages that went missing from Postgres have been
+restored by an administrator."""
 
 FENCED_MAX = 5
-"""The archive rejects a shard's writes if it has seen a leader with a newer Raft term. This many
-rejections in one term count as an error, because a leader that was really replaced would have
-stepped down by then."""
+"""How many times Postgres may reject a shard's leader as outdated, within one Raft term, before
+this is reported as an error. A few rejections are normal while the leader changes."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -49,8 +48,8 @@ TURN_BYTES = 32 << 20
 archived only after all their files, which may take several steps."""
 
 REMEMBERED_MAX = 10_000
-"""Maximum number of contexts per shard whose files are remembered as archived. At this limit the
-cache is cleared."""
+"""The archiver remembers which contexts' attachments are already in Postgres. This is the maximum
+number of such contexts per shard, at which the cache is cleared."""
 
 
 @dataclass(slots=True)
@@ -89,33 +88,34 @@ class LedShard:
     """Whether the shard must be scanned for unarchived messages again, for example after a
     restore."""
     former_backlog: Backlog | None = None
-    """While the shard is scanned again for unarchived messages, this keeps the old result for the
-    metrics. Otherwise None."""
+    """The previous queue of unarchived contexts, kept while a new queue is being built so that the
+    lag metrics stay accurate. None at other times."""
     again: dict[str, int] = field(default_factory=dict)
     """The contexts to copy again, because the archive lost messages that the nodes still have. Maps
     each id to the last seq in the archive."""
     lost: dict[str, None] = field(default_factory=dict)
-    """The ids of contexts with messages that neither the archive nor the nodes have any more, in
-    the order in which they are checked again."""
+    """The ids of contexts that have messages missing from both Postgres and the nodes. The dict
+    serves as an ordered set, so that the contexts can be rechecked in rotation."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """For each context, the value of its counter of file changes when its attachments were last
-    archived. While the counter stays the same, they need not be copied again."""
+    """The version of each context's list of attachments that was last copied to Postgres. It lets
+    the archiver skip attachments that have not changed."""
     missed_ms: int = 0
     """When the archiver last found messages to be missing from both Postgres and the nodes (Unix
     ms). It looks for them again `LOST_AGAIN_MS` later."""
     last_erasure: int | None = None
-    """How far the shard's log of erasures is copied to the archive: the number of the last copied
-    entry. None until the archive has been asked."""
+    """Each shard keeps a numbered audit log of the data that users have erased. This is the number
+    of the last entry copied to Postgres, or None if it is not known yet."""
     ledger_days: set[int] | None = None
-    """The days whose token usage is still to be copied. None until the first copy."""
+    """The days whose token usage totals still have to be copied to Postgres. None until this leader
+    has listed them."""
     may_lack_lineage: bool = True
-    """Whether the archive may still have contexts written by version 0.2, which lack the columns
-    for branches and forks."""
+    """Whether Postgres may still have context rows written by release 0.2. Their newer columns,
+    which describe edited and forked chats, have to be filled in."""
 
     @property
     def reported_backlog(self) -> Backlog:
-        """The shard's unarchived messages, as the metrics should report them. While they are being
-        counted anew, this is the last complete count."""
+        """The queue of unarchived contexts to report in the metrics. While the queue is being
+        rebuilt, this is the previous one."""
         return self.backlog if self.former_backlog is None else self.former_backlog
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
@@ -155,16 +155,17 @@ class Copier:
         self._health = health
         self._archive, self._limits, self._now_ms = archive, limits, now_ms
         self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
-        """The named policies as they were last written to the archive, as (Raft term, archive id,
-        rows). They are written again only if one of the three changes."""
+        """What was last written to the archive's policies table, as (Raft term, archive id, rows).
+        Used to skip the write when nothing has changed."""
         self._fenced: dict[int, tuple[int, int]] = {}
-        """Counts the writes that the archive rejected because it knows a newer leader. Maps each
-        shard to (this node's Raft term, rejections in that term)."""
+        """How often Postgres has rejected this node as an outdated leader. Maps each shard to (Raft
+        term, number of rejections in that term)."""
 
     async def turn(self, replica: Replica, led: LedShard) -> TurnResult:
-        """Copy a shard's next batch of changes to the archive, including erasures and token usage.
-        Sets `led.is_outdated` if the shard must be scanned for unarchived messages again. Raises
-        `ArchiveError`."""
+        """Copy a shard's next batch of changes to Postgres: messages, erasures and token usage.
+
+        `led` tracks the shard's progress, and is updated in place. Raises `ArchiveError`.
+        """
         try:
             if replica.machine.archive_id != self.archive_id:
                 await self._use_archive(replica)
@@ -210,15 +211,16 @@ class Copier:
         )
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
-        """Record that the archive rejected this leader as outdated. Returns how often that has
-        happened in this term."""
+        """Count a write that Postgres rejected because the shard has a newer leader. Returns the
+        number of such rejections in this node's current Raft term."""
         term, times = self._fenced.get(replica.shard, (0, 0))
         self._fenced[replica.shard] = (led.term, times + 1 if term == led.term else 1)
         return self._fenced[replica.shard][1]
 
     async def _use_archive(self, replica: Replica) -> None:
-        """Record in the shard's log that it now uses this archive. Raises `ArchiveError` if some of
-        its messages exist only in another archive."""
+        """Record in the shard's Raft log that the connected Postgres database is now its archive.
+        Raises `ArchiveError` if switching would lose messages that only the previous archive
+        has."""
         try:
             accepted(await replica.propose(UseArchive(self._now_ms(), self.archive_id)))
         except Unprocessable as error:
@@ -255,7 +257,8 @@ class Copier:
         return TurnResult(has_written=True, has_more=batch.is_full(self._limits))
 
     def _note_copied(self, replica: Replica, led: LedShard, batch: Batch) -> None:
-        """Update the metrics and the shard's backlog after a batch is recorded as archived."""
+        """Update the metrics and the queue of unarchived contexts after a batch was copied to
+        Postgres."""
         self.counters.batches += 1
         self.counters.messages += len(batch.messages)
         self.counters.bytes += batch.bytes
@@ -324,7 +327,8 @@ class Copier:
             led.backlog.add(position.context_id, ())
 
     async def _erase(self, replica: Replica, led: LedShard) -> bool:
-        """Delete purged contexts from the archive. Returns whether there were any."""
+        """Remove from Postgres the contexts that were permanently deleted on the nodes. Returns
+        whether there were any."""
         purged = list(replica.machine.erasures)[: self._limits.messages]
         if purged:
             await self._archive.erase(replica.shard, led.term, purged)
@@ -333,8 +337,8 @@ class Copier:
         return bool(purged)
 
     async def _copy_erasures(self, replica: Replica, led: LedShard) -> TurnResult:
-        """Copy new entries of the shard's log of erasures to the archive. A restore uses them to
-        keep erased data from coming back."""
+        """Copy the shard's new audit events about erased data to Postgres. A later restore uses
+        them to keep that data from coming back."""
         # The queries below see only records that have reached the shard's database.
         if replica.machine.changes.audit:
             await replica.flusher.stored()
@@ -363,7 +367,7 @@ class Copier:
         return TurnResult(has_written=bool(rows), has_more=bool(days))
 
     async def _copy_policies(self, system: Replica, led: LedShard) -> TurnResult:
-        """Copy the named policies if any has changed. There are few, so all are copied together."""
+        """Copy all of the cluster's named policies to Postgres, unless none has changed."""
         rows = [
             (name, one.record.generation, _encode(one.record))
             for name, one in sorted(system.machine.policies.items())
@@ -376,9 +380,11 @@ class Copier:
         return TurnResult(has_written=True)
 
     async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:
-        """Copy attached files to the archive, ahead of their messages. Returns False if the
-        messages cannot be written yet, because `TURN_BYTES` was reached or a file was erased
-        meanwhile. Raises `Unavailable` if object storage is down."""
+        """Copy attachments to Postgres, which must happen before their messages are copied.
+
+        Returns True when done, or False if the caller should try again before writing the messages.
+        Raises `Unavailable` if the object storage that holds the files is down.
+        """
         left = TURN_BYTES
         for key, _, sizes in files:
             for digest in await self._archive.add_files(replica.shard, led.term, key, sizes):
@@ -388,6 +394,8 @@ class Copier:
                     left -= sizes[digest]
                     continue
                 context = replica.context(key[0])
+                # If the file was erased meanwhile, the batch is out of date and must be built
+                # again.
                 if context is None or digest not in context.files:
                     return False
                 logger.error(
@@ -398,7 +406,8 @@ class Copier:
         return True
 
     async def _keep_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> None:
-        """Erase from the archive the files that the batch's contexts no longer have."""
+        """Delete attachments from Postgres that were removed from their contexts. `files` lists the
+        attachments that each context still has."""
         if len(led.files) >= REMEMBERED_MAX:
             led.files.clear()
         for key, changes, sizes in files:

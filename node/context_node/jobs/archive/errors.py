@@ -30,8 +30,9 @@ class Fenced(ArchiveError):
 
 
 class MessagesMissing(ArchiveError):
-    """The archive lacks messages that it had confirmed, because it was restored from a backup or
-    rows were deleted. `held` maps each affected context to its last seq in the archive."""
+    """Messages that were archived earlier are gone from Postgres, for example because the database
+    was restored from an older backup. `held` maps each affected context id to the last seq that
+    Postgres still has."""
 
     def __init__(self, held: Mapping[str, int]) -> None:
         super().__init__(

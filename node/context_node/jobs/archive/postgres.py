@@ -1,8 +1,11 @@
 """Writes and reads the archive in Postgres.
 
-Every write first *raises the fence*: it stores the leader's Raft term in the table `fences`, and
-fails if a newer term is there. So a replaced leader changes nothing. Only an erasure changes an
-archived message. A schema of a newer version is not touched.
+A deposed Raft leader must not be able to write. Each write therefore stores its leader's term in
+the table `fences`, and fails if a newer term is already there. The code calls this *raising the
+fence*.
+
+An archived message changes only when a user erases it. A schema created by a newer release is never
+modified.
 """
 
 import asyncio
@@ -46,12 +49,12 @@ from context_node.storage.databases.audit import NumberedEvent
 CLOSE_S = 2.0
 
 SILENT_S_MAX = 15.0
-"""Time after which Postgres aborts an idle transaction, whose node has probably hung or lost
-power."""
+"""Seconds after which Postgres aborts an idle transaction. This frees the locks of a node that has
+hung or lost power."""
 
 ROWS_AT_ONCE = 100
-"""Number of messages per statement when a batch is written in several statements. Other tasks can
-run between the statements."""
+"""Maximum number of messages per SQL statement when a large write is split up, so that other
+asyncio tasks can run in between."""
 
 ADVISORY_LOCK = 0x636F6E74
 """The key of the advisory lock that lets only one node at a time migrate the schema."""
@@ -77,17 +80,18 @@ class Postgres:
     end."""
 
     def __init__(self, options: Callable[[], PostgresOptions]) -> None:
-        """`options` is called at every `open`, so that a new password needs no restart. It may
-        raise `ArchiveError`."""
+        """Create a client without connecting. The callback `options` supplies the connection
+        settings on every `open`, so a new password needs no restart. The callback may raise
+        `ArchiveError`."""
         self._options = options
         self._schema = ""
         self._timeout_s = 0.0
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
         self._likely_new: dict[int, tuple[int, str]] = {}
-        """The shards whose last write found none of its messages already in Postgres. Their next
-        write tries a faster INSERT that does not handle duplicates. Each value is the Raft term and
-        the transaction id of that last write."""
+        """The shards that may use a faster INSERT with no duplicate handling, because their
+        previous write met no duplicates. Maps each shard to the Raft term and Postgres transaction
+        id of that write."""
 
     async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
         """Connect to Postgres, check that the archive belongs to this cluster, and create or
@@ -194,8 +198,13 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> None:
-        """Write messages, and how far their contexts are archived, in one transaction. Raises
-        `Fenced`, `MessagesMissing`, `ArchiveError`."""
+        """Write messages and the rows of their contexts in one transaction.
+
+        Raises:
+            Fenced: A leader with a newer Raft term than `term` has written for this shard.
+            MessagesMissing: Postgres has lost earlier messages of these contexts.
+            ArchiveError: Any other failure.
+        """
         # Rows can exist already: from another leader, or from a batch whose commit was not
         # confirmed. Handling that costs Postgres an index look-up and a log record per row, and
         # each statement costs another round trip. So it is done only if rows are likely to exist.
@@ -211,14 +220,14 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> bool:
-        """Try to archive a batch of new messages with a single SQL statement, which is faster than
-        `_put`.
+        """Try the fast way to archive new messages: a single SQL statement. Returns False, with
+        nothing written, if the caller must fall back to `_put`.
 
-        Returns False, and writes nothing, if the batch is out of order, changes older messages, or
-        has rows that already exist. It also does so if the transaction `raised_by` is no longer the
-        last that wrote for this shard.
+        `raised_by` is the Postgres transaction id of this leader's previous write. It is used to
+        detect any other write to the shard since then.
         """
         joined = joined_columns(messages, contexts)
+        # The single statement can only append messages in order. It cannot change older ones.
         if joined is None or any(one.patched or one.erasures for one in contexts):
             return False
         _, _, held, revisions = held_columns(contexts)
@@ -244,7 +253,8 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> None:
-        """Write a batch in several statements. This slow path accepts rows that already exist."""
+        """Write messages and their contexts to Postgres, tolerating messages that are already
+        there. This is the slower fallback for `_add`."""
         found_existing = False
         async with self._fenced(shard, term) as (connection, raised_by):
             if behind := await connection.fetch(self._sql(sql.BEHIND), *held_columns(contexts)):
@@ -267,10 +277,10 @@ class Postgres:
             self._likely_new[shard] = term, raised_by
 
     async def _erase_messages(self, connection: Any, context: ArchivedContext) -> None:
-        """Redact a context's erased messages in the archive. The rows are read back from Postgres,
-        because the nodes may no longer store them."""
+        """Remove the content that users have erased from a context's messages in Postgres."""
         seqs = sorted({each.seq for each in context.erasures})
         for at in range(0, len(seqs), ROWS_AT_ONCE):
+            # The messages are read back from Postgres, because the nodes may no longer store them.
             rows = await connection.fetch(
                 self._sql(sql.SOME_MESSAGES),
                 *(context.context_id, context.incarnation, seqs[at : at + ROWS_AT_ONCE]),
@@ -309,7 +319,8 @@ class Postgres:
             await connection.executemany(self._sql(sql.PUT_POLICY), rows)
 
     async def write_ledger(self, shard: int, term: int, rows: Sequence[Sequence[Any]]) -> None:
-        """Copy a shard's daily token sums, as `ledger.ROWS_OF_DAY` returns them. Raises `Fenced`,
+        """Write a shard's daily token usage totals to Postgres. `rows` is the result of the query
+        `ledger.ROWS_OF_DAY`. Raises `Fenced` if the shard has a newer leader, or another
         `ArchiveError`."""
         # Clients name the model, and Postgres cannot store U+0000.
         storable = [
@@ -336,8 +347,8 @@ class Postgres:
         return bool(rows)
 
     async def last_erasure(self, shard: int) -> int:
-        """Return the sequence number of the shard's newest archived erasure record, or 0. Raises
-        `ArchiveError`."""
+        """Return the number of the last entry that Postgres has from a shard's audit log of erased
+        data, or 0 if it has none. Raises `ArchiveError`."""
         async with self._statement() as connection:
             return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
 
@@ -363,8 +374,12 @@ class Postgres:
     async def add_files(
         self, shard: int, term: int, context: tuple[str, int], sizes: Mapping[bytes, int]
     ) -> list[bytes]:
-        """Register a context's files, given as sizes by digest. Returns the digests whose contents
-        must still be written with `put_chunks`. Raises `Fenced`, `ArchiveError`."""
+        """Record in Postgres which files are attached to a context. `sizes` maps each file's
+        SHA-256 digest to its size in bytes.
+
+        Returns the digests of the files whose content still has to be uploaded with `put_chunks`.
+        Raises `Fenced`, `ArchiveError`.
+        """
         async with self._fenced(shard, term) as (connection, _):
             statement = self._sql(sql.ADD_FILES)
             rows = await connection.fetch(statement, *context, [*sizes], [*sizes.values()], shard)
@@ -373,7 +388,8 @@ class Postgres:
     async def put_chunks(
         self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
     ) -> None:
-        """Write file contents, as (digest, chunk number, data). Raises `Fenced`, `ArchiveError`."""
+        """Upload the content of attachments to Postgres. Each chunk is (file digest, chunk number,
+        data). Raises `Fenced` if the shard has a newer leader, or another `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             rows = [(shard, *chunk) for chunk in chunks]
             await connection.executemany(self._sql(sql.PUT_CHUNK), rows)
@@ -381,7 +397,8 @@ class Postgres:
     async def keep_files(
         self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
     ) -> None:
-        """Erase all files of a context except `digests`. Raises `Fenced`, `ArchiveError`."""
+        """Delete a context's attachments from Postgres, except those whose hashes are in `digests`.
+        Raises `Fenced` if the shard has a newer leader, or another `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             await self._drop_files(connection, shard, [context], digests)
 
@@ -407,8 +424,8 @@ class Postgres:
         bytes_max: int,
         descending: bool = False,
     ) -> list[StoredMessage]:
-        """Read a context's archived messages with seqs in [first, last]. Stops after the message
-        with which their total size reaches `bytes_max`. Raises `ArchiveError`."""
+        """Read a context's archived messages from seq `first` through `last`, stopping early once
+        they add up to `bytes_max`. Raises `ArchiveError`."""
         statement = self._sql(sql.READ_DESCENDING if descending else sql.READ)
         async with self._statement() as connection:
             rows = await connection.fetch(
@@ -434,10 +451,10 @@ class Postgres:
 
     @asynccontextmanager
     async def _statement(self) -> AsyncIterator[Any]:
-        """Yield a connection for one statement. Behind a pooler it runs in a transaction, because
-        the timeout cannot be set for the session there."""
+        """Yield a connection for running a single SQL statement with a timeout."""
         with archive_errors():
             async with self._connection() as connection:
+                # A pooler shares sessions, so the timeout can only be set inside a transaction.
                 if self._connector.has_pooler:
                     async with self._limited(connection):
                         yield connection
@@ -446,7 +463,7 @@ class Postgres:
 
     @asynccontextmanager
     async def _transaction(self) -> AsyncIterator[Any]:
-        """A connection in a transaction, which is committed at the end."""
+        """Yield a connection inside a transaction, and commit when the block ends."""
         async with self._connection() as connection, self._limited(connection):
             yield connection
 

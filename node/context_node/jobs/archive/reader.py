@@ -1,7 +1,7 @@
 """Reads a whole archive, for `contextstore archive restore` and `archive verify`.
 
-Memory is bounded, whatever the size of the archive. The list of contexts is a snapshot, ordered by
-the bytes of their ids.
+Rows are streamed, so memory use does not grow with the archive. Contexts are listed from a
+consistent snapshot, sorted bytewise by id.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -30,17 +30,19 @@ COMMAND_TIMEOUT_S: Final = 600.0
 """The statement timeout. It is long, because Postgres may have to sort millions of context ids."""
 
 AHEAD_MAX: Final = 100_000
-"""An interrupted write can leave more messages in the archive than their context's row says
-(`archived_seq`). A restore looks for at most this many extra messages per context."""
+"""Each context's row in Postgres records its last archived seq, but an interrupted write can leave
+later messages behind. A restore recovers at most this many of them per context."""
 
 _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
 
 
 class ArchivedContextRow(NamedTuple):
-    """A row of the archive's contexts table. The messages up to `archived_seq` are archived.
-    `node_data` is the context's encoded state, or None if that is so large that
-    `ArchiveReader.record` must fetch it separately."""
+    """A row read from the archive's contexts table.
+
+    `archived_seq` is the seq of the context's last archived message. `node_data` is its encoded
+    state, or None if that was too large to fetch with the row.
+    """
 
     id: str
     incarnation: int
@@ -49,8 +51,8 @@ class ArchivedContextRow(NamedTuple):
 
 
 class Stray(NamedTuple):
-    """Archived messages that the archive's contexts table does not account for: their context has
-    no row there, or its row counts fewer messages."""
+    """A summary of one context's orphaned messages in Postgres. A message is orphaned if the
+    contexts table has no row for its context, or if its seq is above that row's `archived_seq`."""
 
     id: str
     incarnation: int
@@ -80,7 +82,7 @@ class ArchiveReader:
         self._pool: asyncpg.Pool[Any] | None = None
 
     async def open(self) -> None:
-        """Connect, and check that this version can read the archive."""
+        """Connect to Postgres, and check that this release can read the archive's schema."""
         options = self._options
         with archive_errors(), uri_errors():
             size_max = self._connections + 1
@@ -128,8 +130,8 @@ class ArchiveReader:
             raise ArchiveError("damaged", "a row of the table erasures is damaged") from error
 
     async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
-        """Yield the archived contexts by id, the newest first if an id was reused. If you stop
-        early, close the generator (`aclosing`)."""
+        """Yield the archived contexts whose id starts with `prefix`, sorted by id. Contexts that
+        have used the same id come newest first. Use `contextlib.aclosing` if you may stop early."""
         async with self._listed(sql.CONTEXTS, prefix) as rows:
             async for row in rows:
                 yield ArchivedContextRow(*row)
@@ -144,7 +146,8 @@ class ArchiveReader:
         return verified(found, row.id, row.incarnation)
 
     async def preamble(self, row: ArchivedContextRow) -> bytes | None:
-        """The stored instructions and tools of a context; None if they are damaged or missing."""
+        """Return a context's encoded system instructions and tool definitions, or None if they are
+        damaged or missing."""
         found = await self._value(sql.PREAMBLE, row.id, row.incarnation)
         return None if found is None else verified(found, row.id, row.incarnation)
 
@@ -159,7 +162,8 @@ class ArchiveReader:
         return found
 
     async def file(self, context_id: str, incarnation: int, digest: bytes) -> bytes | None:
-        """The content of a file of a context; None if it is missing or damaged."""
+        """Return the content of the attachment with this SHA-256 digest, or None if it is missing
+        or damaged."""
         rows = await self._rows(sql.FILE_CHUNKS, context_id, incarnation, digest)
         content = b"".join([data for (data,) in rows])
         return content if sha256(content).digest() == digest else None
@@ -171,9 +175,12 @@ class ArchiveReader:
         return None if found is None else int(found)
 
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
-        """Find the archived messages whose context has no row in the contexts table, or a row that
-        counts fewer messages. This scans the whole table. If you stop early, close the generator
-        (`aclosing`)."""
+        """Find orphaned messages in Postgres, and yield one summary per context.
+
+        A message is orphaned if the contexts table has no row for its context, or if its seq is
+        above that row's `archived_seq`. This scans the whole messages table. Use
+        `contextlib.aclosing` if you may stop early.
+        """
         async with self._listed(sql.STRAY, prefix) as rows:
             async for row in rows:
                 yield Stray(*row)
@@ -184,9 +191,8 @@ class ArchiveReader:
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
     async def last_contiguous_seq(self, row: ArchivedContextRow, last_seq: int) -> int:
-        """Return the seq, at most `last_seq`, up to which the archive has a context's messages
-        without a gap. This includes messages from an interrupted write, which `row` does not count
-        yet."""
+        """Return the highest seq, at most `last_seq`, up to which Postgres has a context's messages
+        without a gap. After an interrupted write, this can be higher than `row.archived_seq`."""
         whole = row.archived_seq
         for (seq,) in await self._rows(
             sql.SEQS_AFTER, row.id, row.incarnation, whole, last_seq, AHEAD_MAX
@@ -199,10 +205,11 @@ class ArchiveReader:
     async def messages(
         self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int
     ) -> dict[int, CopiedMessage]:
-        """Read one page of the messages in [first, last], by seq. Damaged messages are empty.
+        """Read a context's messages from seq `first` through `last`, as a dict keyed by seq. A
+        damaged message has an empty body.
 
-        A page covers at most `PAGE_MESSAGES` seqs and stops at `bytes_max` bytes, but the first
-        message is returned whatever its size.
+        Reading stops early after `PAGE_MESSAGES` seqs or `bytes_max` bytes. The first message is
+        returned whatever its size.
         """
         upto = min(last, first + PAGE_MESSAGES - 1)
         rows = await self._rows(sql.READ, context_id, incarnation, first, upto, bytes_max)
@@ -226,8 +233,8 @@ class ArchiveReader:
 
     @asynccontextmanager
     async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
-        """Yield a cursor over a consistent snapshot. It has no idle timeout, so the caller may read
-        slowly."""
+        """Run a query against a consistent snapshot of the database, and yield its cursor. The
+        transaction has no idle timeout, so the caller may read slowly."""
         moment = {"isolation": "repeatable_read", "readonly": True}
         with archive_errors():
             async with self._held().acquire() as connection, connection.transaction(**moment):

@@ -1,9 +1,8 @@
-"""Builds the archive's rows from messages and contexts.
+"""Converts messages and contexts to rows for the Postgres archive.
 
-Besides the columns for users, each row has the binary column `node_data`, with the internal state
-needed to restore it exactly. That column begins with a checksum of itself and of the row's key and
-message, because Postgres does not notice a damaged or edited row. The checksum detects accidents,
-not attacks.
+Besides its readable columns, each row has a binary column, `node_data`, with the internal state
+needed for an exact restore. That column starts with a checksum, which covers the state, the row's
+key and any message. The checksum detects accidental damage or edits, not attacks.
 """
 
 import re
@@ -30,8 +29,8 @@ from context_node.state.shard.preamble_changes import encode_preamble
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _BETWEEN, _BETWEEN_RAW = "\x1e", b"\x1e"
-"""The separator, as str and as bytes, for joining many messages or roles into one Postgres
-parameter. It cannot occur in a role, nor unescaped in JSON (RFC 8259, section 7)."""
+"""The separator, as str and as bytes, for sending a list of values to Postgres as one string. It is
+safe because it cannot occur in a message's role or JSON (RFC 8259, section 7)."""
 _DIGEST_BYTES = 8
 _DAMAGED = CopiedMessage(b"", b"", None)
 # Matches the JSON escape for U+0000, but not an escaped backslash followed by "u0000".
@@ -49,9 +48,11 @@ class ColumnValues(msgspec.Struct, frozen=True, gc=False):
 
 
 class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The internal data that is archived with a message so that it can be restored exactly. `info`
-    has its encoded token counts. If the client gave the message an id, `id` is the row that detects
-    a repeated append."""
+    """Internal data that is archived with a message so that the message can be restored exactly.
+
+    `info` holds its encoded token counts. `id` holds the data for recognizing a retried append, and
+    is set only if the client gave the message an id.
+    """
 
     info: bytes
     id: IdRow | None = None
@@ -70,21 +71,27 @@ class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Lineage(NamedTuple):
-    """Two columns of an archived context for analysts' SQL views. They say which messages are in
-    the chat as its user now sees it, after edits, and which were copied from another chat by a
-    fork."""
+    """The columns of an archived context that describe its edits and forks, for use in SQL views.
+
+    `active_bounds` says which messages the user currently sees. If the chat was forked from
+    another, its messages up to `copied_seq` are copies.
+    """
 
     active_bounds: str | None = None
-    """The active branch as a Postgres array of half-open seq ranges: start, end, start, end. For
-    messages 1, 2 and 5 it is `{1,3,5,6}`. None if the branch is unknown."""
+    """The seqs of the messages that the user currently sees, leaving out those replaced by an edit
+    or a regenerated answer. None if unknown.
+
+    The value is a Postgres array of half-open ranges: `{1,3,5,6}` means messages 1, 2 and 5.
+    """
     copied_seq: int = 0
 
 
 class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
-    """A context's row, ready to be written to the archive's contexts table.
+    """A context, ready to be written to the archive's contexts table.
 
-    The archive has the messages up to seq `held` before this write, and up to `seq` afterwards.
-    `metadata` is JSON, and `record` is the context's encoded state at `revision`.
+    `held` is the seq of its last archived message before this write, and `seq` is the last one
+    afterwards. `record` is the context's encoded state, and `revision` is the version of that
+    state. `metadata` is JSON.
     """
 
     context_id: str
@@ -100,12 +107,11 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     preamble: bytes | None = None
     """The context's encoded instructions and tools. None if the archive already has them."""
     held_revision: int = 0
-    """The revision of the context that the archive must already have, or else the write fails.
-    Changes up to that revision (instructions, tools, message metadata and erasures) are not sent
-    again."""
+    """The version of the context that Postgres is expected to have already. Only later changes are
+    sent, so the write fails if Postgres has an older version."""
     patched: Sequence[PatchedRow] = ()
     erasures: tuple[Erasure, ...] = ()
-    """The erasures of messages that the archive may not have applied yet."""
+    """Requests to erase messages of this context that may not have been applied in Postgres yet."""
     last_message_at_ms: int | None = None
     preview: str = ""
     lineage: Lineage = Lineage()
@@ -145,8 +151,8 @@ def message_data(
 def read_messages(
     context_id: str, incarnation: int, rows: Iterable[tuple[int, str, bytes]]
 ) -> dict[int, CopiedMessage]:
-    """Decode the rows of the query `schema.READ` into messages by seq, keeping their order. A
-    damaged row gives an empty message."""
+    """Decode a context's message rows from Postgres into a dict keyed by seq, in the same order. A
+    row that is damaged becomes a message with an empty body."""
     found = {}
     for seq, text, node_data in rows:
         raw = text.encode()
@@ -189,14 +195,14 @@ def context_row(
     held_revision: int = 0,
     patched: Sequence[PatchedRow] = (),
 ) -> ArchivedContext:
-    """Build the archive's row for a context whose messages are being copied up to `seq`.
+    """Build the Postgres row for a context whose messages are being archived up to `seq`.
 
     Args:
-        held: The last seq that the archive already has.
+        held: The seq of the last message that Postgres already has.
         unsealed: An answer that is still streaming, and all later messages. They are stored inside
             this row until they are final.
-        held_revision: The revision of the context that the archive already has.
-        patched: The changes to messages' metadata since that revision.
+        held_revision: The version of the context's state that Postgres already has.
+        patched: The changes to messages' metadata since that version.
     """
     meta = context.meta
     is_new = meta.rows.preamble_revision > held_revision
@@ -228,8 +234,9 @@ def context_row(
 
 
 def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Decode from an archived context's row which messages are on its active branch, and which were
-    copied from another chat by a fork. A damaged row gives an empty `Lineage`."""
+    """Work out from a context's archived state which messages its user currently sees, and which
+    were copied from another chat by a fork. Returns an empty `Lineage` if `node_data` is
+    damaged."""
     record = verified(node_data, context_id, incarnation)
     return Lineage() if record is None else _lineage(read_meta(record))
 
@@ -260,15 +267,15 @@ def joined_columns(
 ) -> tuple[list[Any], ...] | None:
     """Convert messages to parameters for the fast bulk INSERT `schema.ADD_BATCH`.
 
-    The result is seven lists, each with one value per context:
+    Returns seven lists, each with one value per context:
 
-    - the seq before the context's first message;
-    - five lists of texts, in which the messages' JSON, roles, token counts, times and internal
-      data are each joined by a separator;
-    - a byte per message, which is 1 if jsonb cannot store it, or None if jsonb can store them all.
+    - List 1: the seq just before the context's first new message.
+    - Lists 2 to 6: the messages' JSON, roles, token counts, times and internal data, each joined
+      into one string.
+    - List 7: one byte per message, set to 1 if jsonb cannot store it. None if jsonb can store all.
 
-    Returns None if the messages are not in the order of the contexts, if a context's messages have
-    a gap or do not end at its `seq`, or if a value contains the separator.
+    Returns None if the messages cannot be packed this way, for example because their seqs have a
+    gap. The caller must then use the slower INSERT.
     """
     columns: tuple[list[Any], ...] = ([], [], [], [], [], [], [])
     befores, raws, roles, tokens, times, data, unfit = columns
@@ -281,6 +288,7 @@ def joined_columns(
         raw = _BETWEEN_RAW.join([one.raw for one in part])
         values = [one.columns for one in part]
         role = _BETWEEN.join([one.role for one in values])
+        # A value that contains the separator would be split wrongly by Postgres.
         if part and not (role and raw.count(_BETWEEN_RAW) == role.count(_BETWEEN) == len(part) - 1):
             return None
         befores.append(context.seq - len(part))
@@ -292,14 +300,15 @@ def joined_columns(
         )
         data.append(_BETWEEN.join([one.node_data.hex() for one in part]))
         unfit.append(None if fits_jsonb(raw) else bytes([not fits_jsonb(one.raw) for one in part]))
+    # Messages are left over if they were not in the same order as the contexts.
     return columns if at == len(messages) else None
 
 
 def _next_messages(
     context: ArchivedContext, messages: Sequence[ArchivedMessage], at: int
 ) -> Sequence[ArchivedMessage] | None:
-    """Return a context's consecutive messages from index `at` up to `context.seq`. Empty if the
-    message at `at` belongs to another context, and None if there is a gap."""
+    """Return the consecutive messages of `context` that start at `messages[at]`, possibly none.
+    Returns None if their seqs have a gap or do not end at `context.seq`."""
     if at == len(messages) or messages[at].context_id != context.context_id:
         return ()
     part = messages[at : at + context.seq + 1 - messages[at].seq]
@@ -380,6 +389,7 @@ def _for_jsonb(raw: bytes) -> str:
 
 
 def fits_jsonb(raw: bytes) -> bool:
-    """Whether jsonb can store a JSON text: it cannot store U+0000 (PostgreSQL, "JSON Types"). Lone
-    surrogates, which it cannot store either, are refused when a message is appended."""
+    """Return whether Postgres can store this JSON as jsonb, which does not allow the character
+    U+0000 (PostgreSQL manual, "JSON Types")."""
+    # jsonb also rejects lone surrogates, but the API never accepts a message with those.
     return b"\\u0000" not in raw or _NUL.search(raw) is None

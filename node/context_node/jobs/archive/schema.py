@@ -1,7 +1,8 @@
-"""The tables of the archive, as migrations that are applied once and in order, and its queries.
+"""The SQL for the Postgres archive: the migrations that create its tables, and its queries.
 
-`docs/operating/archive.md` documents the tables for users, who may query them. Change them only by
-a new migration. `{schema}` stands for the quoted name of the archive's schema.
+Users may query these tables (see `docs/operating/archive.md`). To change one, append a new
+migration, because each is applied only once. In the SQL, `{schema}` is a placeholder for the quoted
+schema name.
 """
 
 from typing import Final
@@ -156,11 +157,10 @@ RAISE_FENCE: Final = f"""
     )
     SELECT raised_by, {_COMMIT_SYNCHRONOUSLY} FROM raised
 """
-"""Stores a leader's term for a shard, which locks out older leaders. Returns this transaction's id,
-or no row if a newer term is stored.
+"""SQL that records a shard leader's Raft term, so that older leaders can no longer write. It
+returns the transaction id, or no row if a newer term is already recorded.
 
-The row stays locked until the transaction ends. So if two leaders write at once, one waits, and the
-older leader then finds the newer term.
+The shard's row stays locked until the transaction ends, so two leaders cannot write at once.
 """
 
 BEHIND: Final = """
@@ -170,8 +170,8 @@ BEHIND: Final = """
     LEFT JOIN {schema}.contexts AS held USING (context_id, incarnation)
     WHERE coalesce(held.archived_seq, 0) < given.seq OR coalesce(held.revision, 0) < given.revision
 """
-"""Detects data that the archive has lost. Given the seq and revision that each context should have
-reached, it returns the contexts that fall short, each with its last archived seq."""
+"""SQL that detects data lost from Postgres. It takes the last seq and the version that each context
+should have there. It returns the contexts that have less, each with its actual last seq."""
 
 PUT_MESSAGES: Final = """
     INSERT INTO {schema}.messages
@@ -282,18 +282,18 @@ ADD_BATCH: Final = rf"""
         (SELECT array_agg(has) FROM behind) AS has
     FROM raised
 """.replace("$LISTED", "$24")
-"""Archives a batch of new messages and their contexts in one statement and one round trip.
+"""SQL that archives new messages and updates their contexts in a single round trip.
 
-- $1 to $12 are the contexts' columns, as in `PUT_CONTEXTS`.
-- $13 is the leader's Raft term, and $14 the id of the shard's previous write transaction. If
-  another transaction has written for the shard since, nothing is written or returned.
-- $15 and $23 are the seqs and revisions that the archive should already have. Contexts that fall
-  short are returned in `behind`, and the batch is not written.
-- $16 to $22 are the messages, from `rows.joined_columns`. Joined texts take a node half as long to
-  build as arrays of rows, and are no slower in Postgres.
+- $1 to $12 and $24: the contexts' columns.
+- $13 and $14: the leader's Raft term, and the transaction id of its previous write. If anyone has
+  written for the shard since then, nothing is written and no row is returned.
+- $15 and $23: the last seq and the version that Postgres should already have for each context. If
+  any context has less, it is returned in `behind`, and the batch is not written.
+- $16 to $22: the messages, joined into strings by `rows.joined_columns`. Strings take half as long
+  to build as arrays of rows, and are no slower in Postgres.
 
-After a timeout, this statement may still be running. The caller must then run `RAISE_FENCE` before
-its next write, so that the old statement has no effect and cannot bring back erased rows.
+After a client-side timeout, this statement might still run later and bring back erased rows. The
+caller must prevent that by running `RAISE_FENCE` before its next write.
 """
 
 WITHOUT_LINEAGE: Final = """
@@ -308,8 +308,8 @@ WITHOUT_LINEAGE: Final = """
     ) AS found
     WHERE bytes - octet_length(node_data) < $3
 """
-"""Selects a shard's contexts that version 0.2 wrote last, which lack the branch and fork columns.
-$2 limits their number, and $3 their size in bytes."""
+"""SQL that finds the context rows of shard $1 that were written by release 0.2, so that the columns
+added since can be filled in. $2 limits the number of rows, and $3 their total bytes."""
 PUT_LINEAGE: Final = """
     UPDATE {schema}.contexts
     SET lineage_revision = $3, active_bounds = $4::text::bigint[], copied_seq = $5
@@ -365,7 +365,8 @@ ADD_FILES: Final = """
         WHERE shard = $5::integer AND sha256 = given.sha256
     )
 """
-"""Registers files for a context, and returns the digests of files whose content is incomplete."""
+"""SQL that records which files are attached to a context. It returns the digests of those whose
+content is not fully uploaded yet."""
 
 PUT_CHUNK: Final = """
     INSERT INTO {schema}.file_chunks VALUES ($1, $2, $3, $4)
@@ -381,8 +382,8 @@ DROP_CHUNKS: Final = """
     DELETE FROM {schema}.file_chunks AS chunk WHERE shard = $1 AND sha256 = ANY($2::bytea[])
     AND NOT EXISTS (SELECT FROM {schema}.files WHERE shard = $1 AND sha256 = chunk.sha256)
 """
-"""Deletes file contents that no context uses any more. It cannot race with `ADD_FILES`, because
-contents belong to one shard and both statements run under that shard's lock."""
+"""SQL that deletes the content of attachments that no context refers to any more. All writes of a
+shard hold the same lock, so no new reference can appear meanwhile."""
 
 FILE_CHUNKS: Final = """
     SELECT data FROM {schema}.files JOIN {schema}.file_chunks USING (shard, sha256)

@@ -1,11 +1,11 @@
-"""The archive's SQL views for analysts, and the columns and the table that only these views need.
+"""The SQL views that analysts query in the Postgres archive, with their supporting tables.
 
 `docs/operating/analytics.md` documents the views. Users' reports depend on them, so a new release
-may add a column at the end of a view, but never removes or renames one.
+may append a column to a view, but never removes or renames one.
 
-These scripts only add to the schema, so they do not raise its version as `schema.MIGRATIONS` do. A
-node of the previous release therefore keeps archiving during a rolling upgrade and after a
-rollback.
+Unlike `schema.MIGRATIONS`, these scripts do not increase the schema's version number, because they
+only add to it. Nodes of the previous release can therefore keep archiving during a rolling upgrade
+or after a rollback.
 """
 
 from typing import Final

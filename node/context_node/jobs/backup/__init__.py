@@ -8,8 +8,12 @@
     for shard in manifest.shards:
         async for batch in read_batches(destination, shard): ...
 
-A backup is a JSON manifest and the data files (*objects*) that it lists. Backups are incremental:
-each reuses the objects of an earlier backup, its *base*, and adds a *layer* of changes to each
-shard. Objects never change. Contexts are ordered by *ordinal*, their number within a shard.
-docs/design/storage.md has the reasons.
+A backup is a JSON manifest plus the data files that it lists. Backups are incremental, as
+docs/design/storage.md explains. The code uses these terms:
+
+- destination: the folder or bucket that holds the backups.
+- object: a data file, which never changes once it is written.
+- base: the earlier backup whose data files a new backup reuses.
+- layer: the data files with one shard's changes since the base.
+- ordinal: a context's number within its shard. Data files are sorted by it.
 """

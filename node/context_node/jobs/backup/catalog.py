@@ -1,18 +1,16 @@
-"""Lists and verifies the backups in a folder or bucket (the *destination*), which has these files:
+"""Lists and verifies the backups in a folder or bucket, which has this layout:
 
     manifests/ID.json    describes a complete backup and lists its data files; written last
-    running/ID           marks a backup in progress; `prune` cancels it by removing this file
-    progress/ID.json     lists the data files that an unfinished backup has written or reuses
-    damaged/ID           the problems that `verify` found
-    objects/ID/RANDOM    a data file that a backup wrote; later backups reuse it
-    latest               the id of the backup that began or finished last
-    known                the backup ids that the last `prune` found
-    abandoned            the ids whose data may be left over after all backups were pruned
+    running/ID           exists while a backup runs; deleting it cancels the backup
+    progress/ID.json     lists the data files that an unfinished backup needs so far
+    damaged/ID           the problems that `backup verify` found
+    objects/ID/RANDOM    a data file, which later backups may reuse
+    latest               the id of the backup that most recently began or finished
+    known                the backup ids that the last `backup prune` found
+    abandoned            ids of pruned backups whose data files may still be lying around
 
-A bucket's listing may omit files. So backup ids are also collected from `latest`, `known` and other
-backups' manifests, and their files are then requested by name.
-
-`survey` checks that a backup's data files exist, and `check_backup` checks their contents.
+A bucket's listing can be incomplete. To avoid overlooking a backup, we also look up every id that
+is mentioned in `latest`, `known` or a manifest.
 """
 
 import asyncio
@@ -78,8 +76,8 @@ def new_id(now_ms: int, name: str | None) -> str:
 
 
 def started_by_ms(backup_id: str) -> int:
-    """Return the start time in a backup's id as Unix milliseconds, rounded up to the end of its
-    second."""
+    """Return the start time that is encoded in a backup's id, in Unix milliseconds. Ids have only
+    whole seconds, so this is the last millisecond of that second."""
     time = datetime.strptime(backup_id.partition("-")[0], _TIME).replace(tzinfo=UTC)
     return int(time.timestamp()) * 1000 + 999
 
@@ -100,15 +98,16 @@ def is_id(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A backup found in a destination. It may be complete, unfinished or damaged."""
+    """A backup found in a folder or bucket. It may be complete, unfinished or damaged."""
 
     id: str
     is_finished: bool
     """Whether the backup has a manifest file, even an unreadable one."""
     manifest: Manifest | None
-    """The backup's manifest, or its saved progress if unfinished. None if missing or unreadable."""
+    """The backup's manifest, which lists its data files. An unfinished backup has a partial one.
+    None if the manifest is missing or unreadable."""
     problem: BackupRefused | None
-    """Why the backup is unusable, as far as is known without reading its data."""
+    """The error that makes this backup unusable, or None if no problem is known."""
     written_at_ms: int = 0
     """When an unfinished backup last saved its progress, by the storage service's clock."""
 
@@ -151,11 +150,11 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
 
 
 def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
-    """Return the newest finished backup of each cluster that may still be running, oldest first.
+    """Return the newest finished backup of each cluster, oldest first, skipping replaced clusters.
 
-    If cluster B was restored from a backup of A, and A has made no backup since, then A is taken to
-    be gone. Such restores are known from B's backups. Pass `restored` for a B that may have none
-    yet.
+    Cluster A counts as replaced if cluster B was restored from A's backup, and A has made no backup
+    since. B's own backups record that restore. If B may have no backups yet, pass the details of
+    its restore as `restored`.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
@@ -166,11 +165,11 @@ def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -
 
 
 def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
-    """Return the ids of the former clusters whose data lives on in this cluster. If C was restored
-    from a backup of B, and B from a backup of A, the result for C is {A, B}.
+    """Return the ids of the clusters that this cluster has replaced through restores.
 
-    The chain stops before a cluster that kept making backups after the restore. `entries` must be
-    sorted oldest first.
+    If C was restored from a backup of B, and B from a backup of A, the result for C is {A, B}. A
+    cluster that kept making backups after the restore was not replaced, so it and its ancestors are
+    left out. `entries` must be sorted oldest first.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest, found = {one.cluster_id: one for one in manifests}, set[str]()
@@ -182,9 +181,11 @@ def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
 
 
 def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | None:
-    """Return the id of the cluster whose backup was restored, if that cluster seems to be gone
-    because it has made no backup since. Otherwise return None. `newest` has each cluster's newest
-    backup."""
+    """Return the id of the cluster that a restore has replaced, or None.
+
+    The cluster whose backup was restored counts as replaced if it has made no backup since.
+    `newest` maps each cluster id to its newest backup.
+    """
     if restore is None or (last := newest.get(restore.cluster_id)) is None:
         return None
     return last.cluster_id if last.started_at_ms <= restore.at_ms else None
@@ -199,13 +200,12 @@ def clusters_text(newest: Iterable[Manifest]) -> str:
 
 
 async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:
-    """List all backups, oldest first. `hints` are further ids to look up. Raises `BackupError`.
-
-    The listing repeats until it finds no new id, because a backup may begin in the meantime.
-    """
+    """List all backups in a folder or bucket, oldest first. `hints` are backup ids to look up even
+    if the bucket's listing omits them. Raises `BackupError`."""
     asked: set[str] = set()
     entries: list[Entry] = []
     known = set(hints)
+    # Repeat until no new id turns up, because a backup may begin in the meantime.
     for _ in range(_ROUNDS_MAX):
         known |= await _listed_ids(destination)
         new = sorted(filter(is_id, known - asked))
@@ -231,12 +231,13 @@ async def checked_entries(destination: Destination) -> list[Entry]:
 
 
 async def find_backup(destination: Destination, name: str | None) -> Manifest:
-    """Find the finished backup with this name or id, or the newest if `name` is None, and return
-    its manifest.
+    """Return the manifest of the finished backup with this name or id, or of the newest one if
+    `name` is None.
 
-    Raises `BackupRefused` if there is no such backup, if its manifest is unreadable, or if no name
-    is given although several clusters have backups here. Raises `BackupFailed` if the storage
-    cannot be read.
+    Raises:
+        BackupRefused: The backup is missing or unreadable. Also raised if `name` is None and
+            several clusters have backups here.
+        BackupFailed: The storage cannot be read.
     """
     entries = await checked_entries(destination)
     if name is None and len(newest := newest_of_clusters(entries)) > 1:
@@ -260,19 +261,24 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
 
 
 class Survey(NamedTuple):
-    """An inventory of a destination's backups and data files."""
+    """An inventory of the backups and data files in a folder or bucket."""
 
     entries: list[Entry]
     """The backups, oldest first. If a backup's data files are missing, its `problem` says so."""
     objects: dict[str, int]
     """The size in bytes of each data file in the backup storage, by path."""
     folders: set[str]
-    """The ids of the backups that wrote the listed data files."""
+    """The names of the subfolders of `objects/`. Each is the id of the backup that wrote the data
+    files in it."""
 
 
 async def survey(destination: Destination) -> Survey:
     """List the backups in a folder or bucket, and check that their data files exist, without
-    reading them. Raises `BackupError`, also if there are data files but all manifests are lost."""
+    downloading them.
+
+    Raises `BackupDamaged` if there are data files but all manifests are lost, or another
+    `BackupError` if the storage fails.
+    """
     # The files are listed before the backups, so that `prune` never takes the files of a backup
     # that has just begun for unused.
     listed = {
@@ -297,7 +303,8 @@ async def survey(destination: Destination) -> Survey:
 
 
 def noted_damage(entries: Iterable[Entry]) -> set[str]:
-    """The paths of the files that `check_backup` has found damaged."""
+    """Return the paths of the data files that an earlier verification of these backups found to be
+    damaged."""
     notes = (str(entry.problem) for entry in entries if entry.problem is not None)
     # Each line of a damage note begins with the path.
     return {line.partition(" ")[0] for note in notes for line in note.splitlines()}
@@ -339,7 +346,8 @@ async def check_backup(
 
 
 async def absent_objects(destination: Destination, objects: Iterable[StoredObject]) -> set[str]:
-    """Return the paths of the objects that are missing or have the wrong size. Reads no content."""
+    """Return the paths of the backup data files that are missing or have the wrong size, without
+    downloading them."""
     wanted = list({one.path: one for one in objects}.values())
     absent: set[str] = set()
     for start in range(0, len(wanted), REQUESTS_MAX):
@@ -354,9 +362,8 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
 
 
 async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
-    """Raise `BackupDamaged` if the storage has data files whose manifests have vanished. `writers`
-    are the ids of the backups with data but no manifest. Those that `prune` removed on purpose are
-    ignored."""
+    """Raise `BackupDamaged` if a backup's manifest has vanished although the backup was not pruned.
+    `writers` are the ids of the backups that have data files but no manifest."""
     abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
     if lost := writers.difference(abandoned):
         raise BackupDamaged(

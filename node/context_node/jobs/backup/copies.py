@@ -36,7 +36,8 @@ from context_windows.window.window import Totals
 
 
 class ContextCopy:
-    """Packs a context's messages for a bulk load, and tracks their number, size and files."""
+    """Converts one context's messages to rows that a shard can bulk-insert, as for a fork or a
+    restore. Keeps track of their count, total size and attachments."""
 
     def __init__(self) -> None:
         self.last_seq = 0
@@ -46,8 +47,8 @@ class ContextCopy:
         self._new_files: list[FileRef] = []
 
     def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
-        """Pack the next messages into a batch of rows. Raises one of `MALFORMED` for invalid
-        data."""
+        """Convert the context's next messages to database rows, numbering them after the earlier
+        ones. Invalid data raises one of the exceptions in `MALFORMED`."""
         batch = RowBatch(self.last_seq + 1, [], [])
         for message in messages:
             body, info, row = message.body, message.info, message.id_row
@@ -65,26 +66,27 @@ class ContextCopy:
         return batch
 
     def take_new_files(self) -> list[FileRef]:
-        """Return the attached files that the copied messages have newly referred to since the last
-        call, so that the caller can copy their contents too."""
+        """Return the attachments first seen since the previous call, so that the caller can copy
+        their content along with the messages."""
         files, self._new_files = self._new_files, []
         return files
 
     def end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the data that completes a copied context after its messages: its settings, its
-        window, its instructions and tools (`preamble`), and the list of its files."""
+        """Build the final piece of a context's copy, to be sent after all its messages. It holds
+        the context's settings, window, list of attachments, and instructions and tools
+        (`preamble`)."""
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
     def archived_end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the data that completes a context restored from the archive: its settings, window
-        and list of files.
+        """Build the final piece of a context that is being restored from Postgres, to be sent after
+        all its messages. It holds the context's settings, window and list of attachments.
 
-        If the newest messages never reached the archive, the context is cut off after the last
-        message that did.
+        If the newest messages never reached Postgres, the restored context ends with the last one
+        that did.
         """
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
@@ -100,9 +102,11 @@ def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
 
 
 def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
-    """Prepare the state of a forked or restored context for its new shard. It gets the given
-    `incarnation`, the number that tells apart contexts with the same id, and counts as not archived
-    yet."""
+    """Adapt the state of a forked or restored context to the shard that will store it.
+
+    The result is marked as not yet archived. It also gets a new `incarnation`, the number that
+    distinguishes it from earlier contexts with the same id.
+    """
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
     meta.rows.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
@@ -115,7 +119,7 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     """Return a copy of a context's state as if it had no messages after `last_seq`. `head` is the
-    seq of the message from which the chat continues."""
+    seq of the message that the next appended message should follow."""
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
@@ -136,7 +140,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
-    """Create the stored window of a copied context from a list of its contents (`extents`) alone.
-    It has no token totals, and no history of changes up to `version`. The shard rebuilds it when
-    the copy is complete."""
+    """Create a provisional window for a copied context, which the shard rebuilds once the copy is
+    complete. `extents` lists what is in the window, and `version` is the context's current
+    version."""
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

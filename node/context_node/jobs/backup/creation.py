@@ -57,31 +57,33 @@ from context_node.state.shard.file_state import HeldFile, split_chunks
 from context_node.storage.databases.rows import ContextRow, PolicyRow
 
 SHARDS_AT_ONCE: Final = 3
-"""Number of shards copied concurrently, so that reads overlap with uploads. The node throttles the
-reads itself."""
+"""Number of shards that are backed up concurrently, so that reading one overlaps with uploading
+another."""
 
 PROGRESS_S: Final = 10.0
-"""Maximum interval between writes of the progress file, which shows `prune` that the backup is
-still running."""
+"""Maximum seconds between updates of a running backup's progress file. The updates tell `backup
+prune` that the backup is still alive."""
 
 PROGRESS_SHARE: Final = 50
-"""A running backup saves its progress file whenever it has uploaded this many times that file's
-size. So a crash loses little work, and these saves add only 2% to the uploads."""
+"""How often a running backup saves its progress file, relative to that file's size. With 50, a 1 MB
+progress file is saved after every 50 MB of data, which adds 2% to the uploads."""
 
 _TICK_S: Final = 0.1
 _LAST_WRITE_S: Final = 5.0
 
 RESTARTS_MAX: Final = 10
-"""Maximum number of attempts to copy a context whose files are removed while it is read."""
+"""Backing up a context starts over if one of its attachments is deleted midway. This is the maximum
+number of attempts before the backup fails."""
 
 ROUNDS_MAX: Final = 3
-"""If a message is erased while its shard is being backed up, the shard's changes are copied again,
-so that the backup lacks the message. This limits the number of passes. Messages erased after that
-are removed when the backup is restored."""
+"""Maximum number of passes over a shard in one backup. If a user erases a message during a pass,
+another pass removes it from the backup. Messages erased during the last pass are removed at restore
+time instead."""
 
 
 class NameTaken(BackupRefused):
-    """A finished backup already has the requested name. `manifest` is None if it is unreadable."""
+    """Raised when a finished backup already has the requested name. `manifest` is that backup's
+    manifest, or None if it cannot be read."""
 
     def __init__(self, url: str, name: str, manifest: Manifest | None) -> None:
         super().__init__(f"{url} has a backup {name} already; give another name.")
@@ -168,8 +170,8 @@ class Creation:
         return manifest
 
     async def _choose_base(self, entries: list[Entry]) -> None:
-        """Choose the data files of earlier backups that this incremental backup reuses. For each
-        shard these come from its newest backup, as far as they are undamaged."""
+        """Decide which data files of earlier backups this incremental backup will reuse. Each shard
+        reuses the undamaged files of its most recent backup."""
         bases = [] if self._is_full else self._usable(entries)
         shards = [
             next((one.shards[shard] for one in bases if one.shards[shard].layers), ShardBackup())
@@ -307,6 +309,7 @@ class Creation:
         except _Cancelled:
             await destination.delete(path)
             raise
+        # The backup is complete even if this clean-up fails. Pruning it removes any leftovers.
         with suppress(BackupError):  # They go with the backup at the latest.
             await destination.put(catalog.LATEST, manifest.id.encode())
             await destination.delete(catalog.progress_path(manifest.id))
@@ -314,12 +317,12 @@ class Creation:
 
 
 class _Cancelled(BackupFailed):
-    """`prune` has cancelled the running backup by removing its marker file."""
+    """Raised when `backup prune` has cancelled this backup while it was running."""
 
 
 class ShardCopy:
-    """Backs up one shard. `base` is the same shard in an earlier backup, which may be
-    unfinished."""
+    """Backs up one shard incrementally. `base` describes what an earlier backup already has of this
+    shard, so that only the changes are uploaded."""
 
     def __init__(self, reader: ShardReader, base: ShardBackup, uploads: Uploads) -> None:
         self.contexts = self.messages = 0
@@ -327,28 +330,31 @@ class ShardCopy:
         self.share = 0.0
         """The fraction of the shard that is done, in [0, 1]."""
         self.missing = 0
-        """Number of old messages that the backup lacks, because the nodes have moved them to
-        Postgres and no archive was available."""
+        """Number of messages left out of the backup because they are stored only in the Postgres
+        archive, which was not available."""
         self.policies: list[PolicyRow] = []
-        """The shard's copies of the named policies, set by `run`."""
+        """The named policies as this shard has stored them. Empty until `run` has copied the
+        shard."""
         self._reader = reader
         self._uploads = uploads
         self._base = base
         self._writer = LayerWriter(uploads)
         self._gone: list[int] = []
-        """The contexts to remove from the data reused from the previous backup, because they were
-        deleted or must be copied anew. Each is given by its number within the shard."""
+        """The internal numbers of the contexts whose data must not be carried over from the
+        previous backup, because they were deleted or are being copied again in full."""
         self._replaced: list[int] = []
-        """The contexts that this backup copies in full although the previous backup has them, for
-        example after an erasure. Each is given by its number within the shard."""
+        """The internal numbers of the contexts that are being copied again in full, because their
+        data in the previous backup is no longer valid (for example, a message was erased)."""
         self._corrupt: dict[int, list[CorruptFile]] = {}
-        """The corrupt files that could not be backed up, by context number."""
+        """The attachments that could not be backed up because they are corrupt, keyed by the
+        internal number of their context."""
         self._restarts = 0
         self._result: ShardBackup | None = None
 
     def state(self) -> ShardBackup:
-        """Return the shard's entry for the manifest. Until `run` ends, this is the partial state
-        from which a later backup can resume."""
+        """Return this shard's entry for the backup's manifest. While the shard is still being
+        copied, the entry lists what is uploaded so far, so that an interrupted backup can be
+        resumed."""
         if self._result is not None:
             return self._result
         layers = [*self._base.layers, list(self._writer.layer)]
@@ -356,8 +362,8 @@ class ShardCopy:
         return ShardBackup([layer for layer in layers if layer], void=void)
 
     async def run(self) -> None:
-        """Copy the shard. Raises `BackupDamaged` if the earlier backup is damaged, or another
-        `BackupError`."""
+        """Upload the shard's changes since the previous backup. Raises `BackupDamaged` if that
+        backup is damaged, or another `BackupError` for other failures."""
         # An erasure changes rows that were read already. The next round reads only what changed.
         for _ in range(ROUNDS_MAX):
             if await self._round():
@@ -402,8 +408,11 @@ class ShardCopy:
         return end.erased_messages == start.erased_messages
 
     async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
-        """Back up those contexts in `listing` that are new or changed. For each listed context,
-        `cursors` says how much of it the previous backup has, or None."""
+        """Back up the new and changed contexts in one page of a shard's list of contexts.
+
+        `cursors` has one entry per context: how far the previous backup got with it, or None if it
+        is new. `below` is the upper bound of the shard's context numbers, used to report progress.
+        """
         digests = dict(listing)
         pending = deque(
             Want(ordinal, cursor) for ordinal, cursor in zip(digests, cursors, strict=True)
@@ -430,8 +439,8 @@ class ShardCopy:
         self.share = listing[-1][0] / below
 
     async def _copy_context(self, want: Want, response: RowsResponse) -> BackupCursor | None:
-        """Back up one context, starting with the page of rows in `response`. Returns the position
-        from which the next backup will continue, or None if the context no longer exists."""
+        """Back up one context, given the first page of its rows in `response`. Returns a cursor
+        that tells the next backup where to continue, or None if the context no longer exists."""
         ordinal, known = want.ordinal, want.known
         for _ in range(RESTARTS_MAX):
             cursor = None if response.batch is None else response.batch.cursor
@@ -449,9 +458,12 @@ class ShardCopy:
         raise BackupFailed("A context's files kept changing during the backup; try again.")
 
     async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
-        """Add a context's rows to the backup, fetching further pages after `response` as needed.
-        Then add the files attached since the previous backup (`known`). Returns False if the
-        context or a file was removed meanwhile."""
+        """Write a context's rows and new attachments to the backup.
+
+        `response` is the first page of rows, and the rest are fetched here. `known` says what the
+        previous backup already has. Returns False if the context or an attachment was deleted
+        midway.
+        """
         header = None if response.batch is None else response.batch.header
         if header is None:
             return False
@@ -489,11 +501,10 @@ class ShardCopy:
         return True
 
     async def _add_archived(self, batch: BackupBatch) -> bool:
-        """Back up the old messages that `batch` lacks because only the Postgres archive has them.
-        Returns False if the context no longer exists.
+        """Fill the gaps in a batch of a context's rows with old messages from the Postgres archive.
 
-        To keep the order, this also writes the batch's messages that precede them. The caller must
-        write what remains in `batch`.
+        Everything up to the last gap is written to the backup and removed from `batch`. The caller
+        must write the rest. Returns False if the context no longer exists.
         """
         hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
@@ -530,8 +541,8 @@ class ShardCopy:
 
 
 class _KnownCursors:
-    """Looks up how much of each context the previous backup has. Contexts must be asked for in
-    ascending order. Those that are never asked for have been deleted since, and are added to
+    """Walks through the previous backup's contexts in step with the shard's current contexts, like
+    a merge join. Contexts found only in the backup have since been deleted, and are appended to
     `gone`."""
 
     def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
@@ -540,9 +551,12 @@ class _KnownCursors:
         self._next: BackupCursor | None = None
 
     async def take(self, ordinal: int | None) -> BackupCursor | None:
-        """Return how much the previous backup has of the shard's context number `ordinal`, or None
-        if it has nothing. Contexts skipped since the last call are recorded as deleted; pass None
-        at the end to record the rest."""
+        """Return how far the previous backup got with the context numbered `ordinal`, or None if it
+        lacks that context.
+
+        Call this for every existing context in ascending order, and finally with None. Any
+        backed-up context that is skipped is recorded as deleted.
+        """
         while (cursor := self._next or await anext(self._cursors, None)) is not None:
             if ordinal is not None and cursor.ordinal > ordinal:
                 self._next = cursor
@@ -555,8 +569,9 @@ class _KnownCursors:
 
 
 def _intact(shard: ShardBackup, lost: set[str]) -> ShardBackup:
-    """Return the part of a shard's backup that is still usable without the `lost` files: all
-    increments before the first that lacks a file. They form a valid, older copy of the shard."""
+    """Return what is still usable of a shard's incremental backup when the files in `lost` are
+    gone. The first damaged increment and all later ones are dropped, which leaves a valid but older
+    copy."""
     layers = []
     for layer in shard.layers:
         if any(one.path in lost for one in layer):

@@ -1,7 +1,7 @@
-"""Accesses the storage for backups through obstore: a local folder, S3, GCS or Azure.
+"""Reads and writes backup files in a local folder, S3, GCS or Azure, using the obstore library.
 
-Only plain puts, gets, listings and deletes are used. The store must provide read-after-write
-consistency. Its listings may be incomplete, and its gets may return wrong bytes.
+The storage only has to support put, get, list and delete, with read-after-write consistency. The
+backup code tolerates incomplete listings and detects corrupt downloads.
 """
 
 import asyncio
@@ -27,8 +27,8 @@ RETRY_S: Final = 60.0
 """Seconds for which a failing request to the backup's bucket is retried."""
 
 FIRST_RETRY_S: Final = 3.0
-"""Seconds for which requests to a bucket are retried before any has succeeded. The time is short,
-so that a wrong endpoint or certificate is reported quickly."""
+"""How long, in seconds, to retry the first request to a bucket. It is short, so that a wrong
+endpoint or certificate is reported quickly."""
 
 _SCHEMES: Final = ("s3", "gs", "az")
 _MISTYPED: Final = re.compile(r"(?i)(s3|gs|az)(:|//)|\s*$")
@@ -69,8 +69,11 @@ class Destination:
         secrets: tuple[str, ...] = (),
         first: "ObjectStore | None" = None,
     ) -> None:
-        """Wrap the object storage client `store`. The client `first`, which gives up sooner, is
-        used instead until a request has succeeded. `secrets` are redacted from error messages."""
+        """Wrap the obstore client `store`.
+
+        `first` is an optional client with fewer retries. It is used until a request succeeds, so
+        that wrong settings fail fast. `secrets` are strings to redact from error messages.
+        """
         self.url = url
         self._store = store if first is None else first
         self._later_store = store
@@ -88,7 +91,8 @@ class Destination:
             await self._store.put_async(path, data, use_multipart=False)
 
     async def get(self, path: str, stop: int | None = None, start: int = 0) -> bytes | None:
-        """The content of a file, or its bytes [start, stop); None if there is none."""
+        """Return a file's content, or only `content[start:stop]` if `stop` is given. Returns None
+        if the file does not exist."""
         with self._errors(f"read {path} from"), suppress(FileNotFoundError):
             if stop is not None:
                 return bytes(await self._store.get_range_async(path, start=start, end=stop))
@@ -96,7 +100,7 @@ class Destination:
         return None
 
     async def info(self, path: str) -> FileInfo | None:
-        """Size and time of a file; None if there is none."""
+        """Return a file's size and modification time, or None if it does not exist."""
         with self._errors(f"read {path} from"), suppress(FileNotFoundError):
             return _info(await self._store.head_async(path))
         return None
@@ -114,8 +118,8 @@ class Destination:
             await self._store.delete_async(path)
 
     async def delete_partial_files(self, folder: str) -> None:
-        """Delete the temporary files that interrupted writes left in a folder. No write may be
-        running there. Only local folders have such files."""
+        """Delete the temporary files that interrupted writes left in a local folder. Does nothing
+        for a bucket. Call it only when nothing is writing to the folder."""
 
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
@@ -148,8 +152,8 @@ class Destination:
 
 
 class Folder(Destination):
-    """A backup destination on the local disk. Adds what obstore omits there: fsync, and the removal
-    of partly written files."""
+    """Backup storage in a local folder. Unlike the underlying obstore library, it fsyncs each file
+    and can clean up partly written ones."""
 
     def __init__(self, root: Path) -> None:
         super().__init__(LocalStore(root), str(root))
@@ -185,10 +189,11 @@ def open_destination(
     create: bool = False,
     credentials: Mapping[str, str] | None = None,
 ) -> Destination:
-    """Open a folder, or an `s3://`, `gs://` or `az://` URL. `create` makes a missing folder.
+    """Open the storage for backups: a local folder, or an `s3://`, `gs://` or `az://` URL.
 
-    `environment` must be the process's own, because obstore reads credentials and endpoints from
-    there. `credentials` override variables of the same names. Raises `BackupRefused`.
+    Pass `os.environ` as `environment`, because the storage library also reads it directly.
+    `credentials` overrides individual environment variables. `create` creates a missing folder.
+    Raises `BackupRefused` if the location cannot be used.
     """
     scheme, is_url, rest = url.partition("://")
     is_folder = scheme == "file" if is_url else not _MISTYPED.match(url)

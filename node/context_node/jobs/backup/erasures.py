@@ -1,15 +1,15 @@
-"""Saves a cluster's audit log next to its backups.
+"""Saves a cluster's audit log next to its backups, so that erased data stays erased.
 
-A backup still contains the data that users erased after it was made. A restore reads the saved
-erasures, and erases that data again. The other events only preserve the audit log.
+A backup still contains data that users erased after it was made. A restore therefore reads the
+saved audit events, and erases that data again.
 
-    erasures/CLUSTER/RANDOM    a file of erasures, with a checksum; never changed or pruned
-    erasures/CLUSTER/index     the names of these files, and the last saved event of each shard
-    audit/CLUSTER/calls/       events of administrative calls, in the same layout
-    audit/CLUSTER/restored/    events that the cluster took over when it was restored
+    erasures/CLUSTER/RANDOM    a checksummed file of erasure events; never modified or pruned
+    erasures/CLUSTER/index     lists these files, and the last saved event of each shard
+    audit/CLUSTER/calls/       events for administrative API calls, in the same layout
+    audit/CLUSTER/restored/    events inherited from the cluster that this one was restored from
 
-Each save replaces the last file with a longer one, until that is full. Saves need no lock: each
-index is self-contained, so a race only makes the next save send some events again.
+Events are appended by replacing the newest file with a longer one. No lock is needed: if two
+processes save at once, some events are at worst uploaded twice.
 """
 
 import secrets
@@ -34,8 +34,8 @@ FILE_EVENTS: Final = 10_000
 """Maximum number of audit events in one file."""
 
 PART_EVENTS: Final = 250
-"""Maximum number of audit events that a restore sends in one request, which becomes one log
-entry."""
+"""Maximum number of audit events that a restore sends to the cluster in one request. Each request
+becomes a single Raft log entry."""
 
 _READS_MAX: Final = 5
 _UNKNOWN_CLUSTER: Final = "unknown"
@@ -46,11 +46,11 @@ T = TypeVar("T")
 class _Index(msgspec.Struct):
     full: list[str] = []
     last: str = ""
-    """The path of the newest file of audit events, to which the next save adds. Empty if all files
-    are full."""
+    """The path of the partly filled file that new audit events are added to. Empty if there is no
+    such file."""
     positions: dict[int, NumberedEvent] = {}
-    """The last audit event of each shard that was saved next to the backups. The next save
-    continues after it."""
+    """For each shard, the newest audit event already uploaded to the backup storage. The next
+    upload continues after it."""
 
 
 class KnownErasures:
@@ -60,8 +60,8 @@ class KnownErasures:
     def __init__(self) -> None:
         self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
         self.used_clusters: set[str] = set()
-        """The ids of the clusters that had erased data from any context looked up so far. A restore
-        also takes over their audit logs."""
+        """The ids of the clusters whose erasures have applied to a restored context so far. The
+        restore also imports the audit logs of these clusters."""
 
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
@@ -72,11 +72,11 @@ class KnownErasures:
     def of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
     ) -> list[int]:
-        """Return the sorted seqs of the messages that a restore must erase from a context, or `[0]`
-        if the whole context must go.
+        """Return the sorted seqs of the messages that must be erased from a context when it is
+        restored. `[0]` means that the whole context was erased.
 
-        `meta` is the context's state in the backup or archive. `cluster_id` made that copy, at the
-        time `copied_at_ms`.
+        `meta` is the context's state in the backup or archive. `cluster_id` and `copied_at_ms` say
+        which cluster wrote that copy, and when.
         """
         if not self._by_subject:
             return []
@@ -106,8 +106,11 @@ async def group_events(
     *,
     is_restored: bool = False,
 ) -> AsyncIterator[NumberedEvent]:
-    """Yield a shard's audit events after `known`. If the shard lacks that event, as after a
-    rollback to a volume snapshot, yield all its events."""
+    """Yield a shard's audit events that are newer than the event `known`. If the shard does not
+    have `known`, for example because its disk was rolled back, yield all events.
+
+    `is_restored` selects the events inherited through a restore instead of the shard's own.
+    """
     read = partial(ShardReader(backup_input, shard).events, is_restored=is_restored)
     events = await read(known.number if known else RESTORED.start)
     if known is not None and events[:1] != [known]:
@@ -125,8 +128,8 @@ async def save_erasures(
     origin: Origin,
     on_notice: Callable[[str], None],
 ) -> int:
-    """Save the cluster's new audit events in the destination, erasures first. Returns the number of
-    new erasures. `on_notice` gets messages for the user. Raises `BackupError`."""
+    """Upload the cluster's new audit events to the backup storage, and return how many of them are
+    erasures of data. `on_notice` is called with messages for the user. Raises `BackupError`."""
     erasures, calls, restored = _folders(origin.cluster_id)
     save, shards = partial(_save, destination, backup_input, on_notice), range(origin.shards)
     count = await save(erasures, shards)
@@ -187,8 +190,11 @@ async def _save(
 async def load_erasures(
     destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
 ) -> None:
-    """Load the saved erasure records of all clusters into `known`. The folders of `cluster_ids` are
-    read even if the store's listing omits them. Raises `BackupError`."""
+    """Read from the backup storage which data each cluster has erased, and add it to `known`.
+
+    `cluster_ids` names clusters to look up even if the bucket's listing omits them. Raises
+    `BackupError`.
+    """
     listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
     async for file in destination.files(FOLDER):
         listed.setdefault(file.path.split("/")[1], set()).add(file.path)
@@ -204,12 +210,12 @@ async def load_trail(
     shards: int,
     on_notice: Callable[[str], None],
 ) -> dict[int, list[AuditEvent]]:
-    """Load the audit events that the given clusters saved next to their backups, and assign them to
-    the shards of `target`, the cluster being restored.
+    """Load the audit logs that the given clusters saved next to their backups, so that a restore
+    can import them into the cluster `target`.
 
-    Each shard gets at most the newest `EVENTS_MAX` events, oldest first. Events that `target`
-    already has are left out. A damaged file is reported to `on_notice` and skipped. Raises
-    `BackupError`.
+    Returns the events to add to each shard, oldest first, limited to the newest `EVENTS_MAX`.
+    Events that `target` already has are left out. A damaged file is reported to `on_notice` instead
+    of failing the restore. Raises `BackupError`.
     """
     found: dict[AuditEvent, None] = {}  # Files may overlap.
     for folder in [each for name in sorted(cluster_ids) for each in _folders(name)]:
@@ -231,8 +237,8 @@ async def load_trail(
 
 
 def trail_parts(events: list[AuditEvent]) -> Iterator[tuple[int, int, list[AuditEvent]]]:
-    """Split the audit events to restore into a shard into requests, each as (total count, offset,
-    events)."""
+    """Split audit events into chunks small enough for one restore request each. Yields (total
+    number of events, offset of the chunk, chunk)."""
     # Even without events, one request is needed to clear the events of an earlier restore.
     for skipped in range(0, len(events) or 1, PART_EVENTS):
         yield len(events), skipped, events[skipped : skipped + PART_EVENTS]
@@ -246,15 +252,16 @@ def _folders(cluster_id: str) -> tuple[str, str, str]:
 async def _saved_events(
     destination: Destination, folder: str, listed: set[str]
 ) -> AsyncIterator[list[AuditEvent]]:
-    """Read a folder of saved audit events, and yield each file's events. `listed` has the paths
-    that a listing found, and the folder's index may name more.
+    """Yield the audit events of each file in a folder of the backup storage.
 
-    Raises `BackupDamaged` at the end if a file that the index names is unreadable. Without an
-    index, every listed file must be readable.
+    `listed` holds the paths found by listing the folder. A listing can be incomplete, so the files
+    named in the folder's index are read too. Raises `BackupDamaged` at the end if a required file
+    could not be read.
     """
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.
         index = await _read(destination, index_path, _Index)
+        # The index says which files are required. Without an index, all listed files are.
         named = {*index.full, index.last} - {""} if index else listed - {index_path}
         for path in sorted((listed | named) - read - {index_path}):
             if (events := await _read(destination, path, list[AuditEvent])) is not None:

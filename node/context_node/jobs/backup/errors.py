@@ -1,4 +1,4 @@
-"""Errors of backups. Each message is a sentence for the user, without credentials."""
+"""The exceptions for backups. Their messages are shown to users and never contain credentials."""
 
 
 class BackupError(Exception):

@@ -26,7 +26,8 @@ READ_TIMEOUT_S: Final = 10.0
 
 
 class Span(NamedTuple):
-    """The byte range [start, stop) of the file with this digest. It must lie within the file."""
+    """The byte range [start, stop) of an attachment, which is identified by its SHA-256 `digest`.
+    `size_bytes` is the size of the whole file, and `stop` must not exceed it."""
 
     digest: bytes
     size_bytes: int

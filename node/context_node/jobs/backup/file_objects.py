@@ -1,8 +1,8 @@
-"""Encodes and reads attached files in object storage.
+"""The format in which message attachments are kept in object storage.
 
-Each chunk of a file is followed by a CRC-32 of the file's digest, the chunk's number and its bytes.
-So a range can be verified without the rest of the file, and a chunk from another file or position
-is rejected (H7).
+A file is split into chunks, each followed by a CRC-32, so that a byte range can be verified without
+downloading the rest. The CRC also covers the file's digest and the chunk's number, which detects a
+misplaced chunk (promise H7 in docs/promises.md).
 """
 
 import zlib
@@ -28,8 +28,12 @@ def encode_object(digest: bytes, chunks: Iterable[bytes]) -> bytes:
 async def read_chunks(
     bucket: Destination, name: str, digest: bytes, size: int, numbers: range
 ) -> list[memoryview] | None:
-    """Read and verify a non-empty range of chunks from a file of `size` bytes. Returns None if the
-    object is missing or corrupt. Raises `BackupError` if the bucket cannot be read."""
+    """Download and verify some chunks of an attachment from object storage.
+
+    `numbers` is a non-empty range of chunk indexes, and `size` is the whole file's size in bytes.
+    Returns None if the file is missing or corrupt. Raises `BackupError` if the bucket cannot be
+    read.
+    """
     start = numbers.start * _FRAME_BYTES
     stop = min(numbers.stop * _FRAME_BYTES, size + chunk_count(size) * CHECKSUM_BYTES)
     try:

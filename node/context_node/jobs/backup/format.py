@@ -27,42 +27,50 @@ PackedMessage = tuple[int, bytes]
 """A message's seq, and the message in its stored encoding."""
 
 PackedId = tuple[bytes, int, int, int, bytes]
-"""A row by which a shard recognizes a retried append of a message with a client-chosen id: (hash of
-the id, seq, context version, token estimate, hash of the message)."""
+"""A database row that remembers a client-chosen message id, so that a retried append creates no
+duplicate.
+
+Its fields are (hash of the id, seq, context version, token estimate, hash of the message).
+"""
 
 PackedKey = tuple[bytes, int, int, bytes, bytes]
-"""The row of an idempotency key: (hash of the key, number, time, request digest, stored result)."""
+"""A database row that remembers an idempotency key: (hash of the key, serial number, timestamp,
+hash of the request, stored response)."""
 
 
 class StoredObject(msgspec.Struct, frozen=True):
     """A manifest's reference to a data file, with its size and hash."""
 
     path: str
-    """The file's path, relative to the backup destination."""
+    """The file's path, relative to the folder or bucket URL that holds the backups."""
     bytes: int
     sha256: str
 
 
 class RowsObject(StoredObject, frozen=True):
-    """Describes a backup's data file with the rows of some contexts. The file begins with a short
-    index of how far each context is backed up, which is all that the next backup needs to
-    download."""
+    """A manifest's entry for a data file that holds the database rows of some contexts.
+
+    The file starts with a small index of those contexts, which is all that the next incremental
+    backup has to download. `cursors_bytes` and `cursors_sha256` are the size and hash of that
+    index.
+    """
 
     cursors_bytes: int
     cursors_sha256: str
     first: int
-    """The first context in this data file, given by the serial number that its shard assigned to
-    it."""
+    """The internal number of the first context in this file. Each shard numbers its contexts in
+    order of creation."""
     last: int
 
 
 Layer = list[RowsObject]
-"""One increment of a shard's backup: the data files with the changes since the previous backup, in
-the order in which the shard numbers its contexts."""
+"""One increment of a shard's backup: the data files that hold its changes since the previous
+backup, sorted by context."""
 
 
 class CorruptFile(msgspec.Struct, frozen=True):
-    """A file that a backup lacks, because the cluster could not provide its content."""
+    """An attachment that is missing from a backup, because the cluster's copy was corrupt or
+    lost."""
 
     context_id: str
     sha256: str
@@ -84,37 +92,41 @@ class ShardBackup(msgspec.Struct, frozen=True):
     archive_id: str = ""
     """The id of the Postgres archive that the shard used; empty if it had none."""
     void: list[int] = []
-    """The contexts whose rows in this backup the next backup must not reuse, by their number within
-    the shard. They have a corrupt attachment, or the backup was interrupted before their rows were
-    consistent."""
+    """The internal numbers of the contexts that the next incremental backup must copy again in
+    full. This backup's copy of them is incomplete, because of a corrupt attachment or an
+    interruption."""
     corrupt_files: list[CorruptFile] = []
     """The attached files that this backup lacks in whole or in part, because they were corrupt in
     the cluster. Their contexts are otherwise complete."""
 
 
 class Versions(msgspec.Struct, frozen=True):
-    """Says which releases can read a backup. It has the release that wrote the backup, the version
-    of the storage format, and the cluster's feature level, which rises when an upgrade is
-    finalized."""
+    """The version numbers that determine which releases can read a backup.
+
+    `release` wrote the backup, in the storage format `data_format`. `feature_level` says which
+    features the cluster had enabled; it increases when an upgrade is finalized.
+    """
 
     release: str = ""
     data_format: int = FIRST_FORMAT - 1
-    """The version of the storage format in which the backup is written (`storage/migrations.py`).
-    Only unreleased builds omitted it, so the default is a version that is refused."""
+    """The version of the storage format that the backup uses (see `storage/migrations.py`). The
+    default is deliberately unsupported, so a manifest without this field is refused."""
     feature_level: int = 1
 
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""The storage format version to declare in a backup while the cluster's upgrade is not finalized,
-by the cluster's feature level. Such a cluster still writes only old fields, so the previous release
-can restore the backup."""
+"""Lets the previous release restore a backup that was made during an upgrade.
+
+Until the upgrade is finalized, the cluster keeps its old feature level and writes no new fields.
+This maps each such level to the older storage format version that the backup should declare.
+"""
 
 
 def versions_at(level: int) -> Versions:
-    """Return the version numbers for a new backup's manifest. `level` is the cluster's feature
-    level, which stays at that of the previous release until an upgrade is finalized."""
+    """Return the version numbers to write into a new backup's manifest. `level` is the cluster's
+    feature level: a number that increases each time an upgrade enables new features."""
     return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
 
 
@@ -127,8 +139,8 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """Describes a backup and lists its data files. An unfinished backup saves its progress in this
-    form."""
+    """Describes a backup and lists its data files. A running backup also uses this structure to
+    save its progress."""
 
     id: str
     """The backup's unique id: its start time, a random part, and its name if one was given."""
@@ -139,13 +151,14 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     started_at_ms: int
     finished_at_ms: int | None = None
     has_failed: bool = False
-    """Whether an unfinished backup is known to have stopped."""
+    """True if this backup stopped before finishing and was able to record that. A crash leaves it
+    False."""
     sent_bytes: int = 0
     """Number of bytes that this backup uploaded, without the files that it reuses from earlier
     backups."""
     warnings: list[str] = []
-    """Notes for the user on data that may be missing. Later backups never build on a backup with
-    warnings."""
+    """Warnings for the user about data that this backup may lack. If there are any, later
+    incremental backups do not reuse its files."""
     seen: list[str] = []
     """The ids of the backups that existed when this one began. They help to find backups that a
     bucket's listing omits."""
@@ -189,15 +202,18 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Envelope(msgspec.Struct):
-    """The outer JSON of a manifest file, which adds a format number and a checksum. Never change
-    this class or `_Stamp`: with them, any release can tell which release wrote a backup."""
+    """The outer JSON object of a manifest file, which adds a format number and a checksum. Its
+    fields must never change, so that every release can at least tell which release wrote a
+    backup."""
 
     format: int
     sha256: str
-    """The hash of the format number, a colon, and the exact bytes of `manifest`."""
+    """The SHA-256 checksum of `<format>:<manifest>`, computed over the manifest's exact JSON
+    bytes."""
     manifest: msgspec.Raw
 
 
+# Like `_Envelope`, this must never change: every release reads it from every manifest.
 class _Stamp(msgspec.Struct):
     versions: Versions
 
@@ -243,11 +259,13 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     """A hash that changes whenever the context does."""
     anchor: bytes
-    """A hash by which the next backup checks that the part of the context that this backup copied
-    is still the same. If it is not, as after an erasure, the whole context is copied again."""
+    """A hash of the context's identity and past changes, which appending messages does not alter.
+    If the next backup computes a different hash, for example after an erasure, it copies the whole
+    context again."""
     checksum: bytes
-    """The checksum of the backed-up message `sealed_seq`, by which the next backup checks that it
-    continues the same history. Empty if only the archive had that message."""
+    """The checksum of the last finished message that was backed up. The next backup compares it to
+    make sure that the chat's history has not been replaced. Empty if that message was only in
+    Postgres."""
     sealed_seq: int
     version: int
     key_number: int
@@ -258,8 +276,9 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Header(msgspec.Struct, array_like=True, gc=False):
-    """The part of a backed-up context that can still change, such as its settings, window and
-    streaming messages. A restore uses the version from the newest increment."""
+    """The mutable state of a backed-up context, such as its settings, its window and any answer
+    that is still streaming. An incremental backup stores a new header whenever the context has
+    changed."""
 
     context: ContextRow
     preamble: bytes | None = None
@@ -267,8 +286,8 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     since the previous backup."""
     unsealed: list[PackedMessage] = []
     unsealed_ids: list[PackedId] = []
-    """The rows that map client-chosen message ids to seqs, for an answer that was still streaming
-    and the messages after it."""
+    """The database rows with the client-chosen ids of the messages that were not final at backup
+    time: an answer that was still streaming, and all messages after it."""
     files: list[tuple[bytes, HeldFile]] = []
     """The digest and description of each of the context's files."""
 
@@ -277,8 +296,8 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """A batch of one context's database rows in a backup."""
 
     ordinal: int
-    """The number that the backed-up shard gave this context when it was created. It ties the rows
-    of one context together."""
+    """The internal number of the context that these rows belong to. It is unique within the
+    backed-up shard."""
     header: Header | None = None
     """The context's settings, window and other mutable state. None except in the context's first
     batch of rows."""
@@ -286,26 +305,28 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """Messages in order of seq, continuing from the previous batch."""
     message_ids: list[PackedId] = []
     keys: list[PackedKey] = []
-    """Idempotency keys. A later row replaces an earlier row with the same hash."""
+    """The context's stored idempotency keys. If a key occurs more than once in a backup, the last
+    occurrence wins."""
     rewrites: list[RewriteRow] = []
     missing: list[Range] = []
-    """Inclusive seq ranges of old messages that this batch lacks, because only the Postgres archive
-    has them. A backup of a running cluster fills these gaps before it stores the batch."""
+    """The inclusive seq ranges of messages that could not be read from the node's disk, because
+    they have moved to Postgres. A backup of a running cluster fetches them from there."""
     cursor: BackupCursor | None = None
-    """How far the context is backed up. Only its first batch has this."""
+    """Tells the next incremental backup where to continue with this context. Set only in the
+    context's first batch of rows."""
     patched: list[PatchedRow] = []
-    """The messages' metadata changes since the previous backup. A later row replaces an earlier row
-    with the same seq."""
+    """The edits to messages' metadata since the previous backup. If a message has several such
+    rows, the last one wins."""
     chunks: list[tuple[bytes, int, bytes]] = []
-    """File contents as (digest, chunk number, data), in order within each file. Contexts share no
-    chunks, so removing one context from a backup affects no other."""
+    """The content of the context's attachments, as (file digest, chunk number, data), in chunk
+    order. A file that several contexts share is stored once for each of them."""
 
 
 class Policies(NamedTuple):
     """The named policies of a cluster, including deleted ones."""
 
     system: list[PolicyRow]
-    """The authoritative policies, from the shard with the cluster's metadata."""
+    """The cluster's master copy of the named policies."""
     shards: list[list[PolicyRow]]
     """For each shard, its own copies of the named policies. These also have the token counts of
     each policy's instructions and tools."""

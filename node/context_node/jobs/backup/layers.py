@@ -1,16 +1,14 @@
 """Writes, reads and merges the data files of incremental backups.
 
-Each backup adds a *layer* to each shard: files with the changes since the previous backup. A
-restore merges a shard's layers context by context, with one file of each in memory. Every download
-is checked against a hash in the backup's manifest.
+Each backup adds a *layer* to each shard: a list of files with the changes since the previous
+backup. A restore merges the layers, keeping only one file per layer in memory. Every download is
+checked against its hash in the backup's manifest.
 
-A file is two Zstandard frames of MessagePack. The first says how far each of its contexts is backed
-up, and is all that the next backup reads. The second has the rows. The file with the named policies
-is a single frame.
+A data file has two sections, each Zstandard-compressed MessagePack: a small index of its contexts,
+and then their rows. The file with the named policies has no index.
 
-Invariant: a finished backup has no invalid rows, and none of a permanently deleted context. So
-layers are rewritten to remove contexts, and also to keep their number small. The old files stay for
-the older backups that list them.
+A finished backup must not contain permanently deleted contexts or invalid rows. Files that have any
+are therefore rewritten under new names. The originals remain for the older backups that use them.
 """
 
 import asyncio
@@ -54,8 +52,8 @@ _batch = msgspec.msgpack.Decoder(BackupBatch)
 Item = TypeVar("Item", BackupCursor, BackupBatch)
 
 LAYERS_MAX: Final = 12
-"""Maximum number of increments in a shard's backup before some are merged. It bounds the memory of
-a restore, which holds one file of each increment."""
+"""Maximum number of increments in a shard's backup before some are merged. This limits a restore's
+memory use, because it keeps one file per increment in memory."""
 
 
 class Uploads:
@@ -85,20 +83,23 @@ class LayerWriter:
         self.layer: Layer = list(written)
         """The data files uploaded so far."""
         self.cut: list[int] = []
-        """If the last uploaded file ends in the middle of a context, this list has that context's
-        number, so that a resumed backup copies it again. Otherwise it is empty."""
+        """The internal number of the context that is only partly uploaded so far, as a list of zero
+        or one elements. If the backup is interrupted, that context must be copied again."""
         self._uploads = uploads
         self._cursors: list[BackupCursor] = []
         self._batches: list[msgspec.Raw] = []
         self._bytes = self._first = self._last = 0
 
     async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
-        """Add a batch of rows to the current backup file, and upload the file when it is full. Pass
-        `is_last` for a context's last batch. `batch.cursor` is moved to the file's index, and set
-        to None."""
+        """Add a batch of rows to the current backup file, and upload the file when it is full.
+
+        Pass `is_last=True` for a context's last batch, so that files can end between contexts. As a
+        side effect, `batch.cursor` is set to None.
+        """
         size = self._uploads.object_bytes
         if batch.header is not None and self._bytes >= size:
             await self.flush()
+        # Cursors go into the file's index, which the next backup reads without the rows.
         if batch.cursor is not None:
             self._cursors.append(batch.cursor)
             batch.cursor = None
@@ -112,8 +113,8 @@ class LayerWriter:
             await self.flush(is_whole=is_last)
 
     async def flush(self, *, is_whole: bool = True) -> None:
-        """Upload the buffered batches as one file. Pass `is_whole=False` if the last context is
-        incomplete."""
+        """Upload the buffered rows as one backup file. Pass `is_whole=False` if the buffer ends in
+        the middle of a context."""
         if not self._batches:
             return
         cursors = zstandard.compress(_encode(self._cursors))
@@ -142,7 +143,8 @@ async def read_cursors(destination: Destination, one: RowsObject) -> list[Backup
 
 
 async def read_rows(destination: Destination, one: RowsObject) -> Iterator[BackupBatch]:
-    """Download a data file, and decode its batches lazily. Raises `BackupDamaged`."""
+    """Download a backup's data file, and return an iterator over its batches of rows. Raises
+    `BackupDamaged`."""
     data = memoryview(await read_object(destination, one))
     cursors = _cursors.decode(zstandard.decompress(data[: one.cursors_bytes]))
     batches = _encoded_batches.decode(zstandard.decompress(data[one.cursors_bytes :]))
@@ -209,8 +211,9 @@ async def merged_batches(
 async def merged_cursors(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupCursor]:
-    """For each context in the increments (`layers`) of a shard's backup, yield the position up to
-    which it is backed up. Contexts come in the order in which the shard numbers them."""
+    """Yield one cursor for each context in a shard's backup, in order of creation. A cursor tells
+    the next backup where to continue. If several increments (`layers`) have the context, the newest
+    wins."""
     readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
     while leading := _leading(readers):
         yield leading[-1][1]
@@ -248,9 +251,12 @@ class _LayerReader(Generic[Item]):
 async def without_contexts(
     uploads: Uploads, layers: Sequence[Layer], ordinals: Sequence[int]
 ) -> list[Layer]:
-    """Remove contexts from the increments (`layers`) of a shard's backup, and return the new
-    increments. `ordinals` are the contexts' numbers within the shard. Affected files are uploaded
-    anew, and the originals stay. Raises `BackupError`."""
+    """Return the increments (`layers`) of a shard's backup without the contexts whose internal
+    numbers are in `ordinals`.
+
+    Each affected file is uploaded again under a new name, and the original is left in place. Raises
+    `BackupError`.
+    """
     ascending, gone = sorted(ordinals), set(ordinals)
 
     async def has_any(one: RowsObject) -> bool:
@@ -320,8 +326,8 @@ def _with_cursors(
 
 
 def _accept_next_chunk(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
-    """Return whether `chunk` is the next expected chunk of its file, and if so advance the file's
-    counter in `due`."""
+    """Return whether `chunk` is the next expected piece of its attachment. `due` maps each file's
+    digest to the next expected chunk number, and is incremented on a match."""
     digest, number, _ = chunk
     if due.get(digest) != number:
         return False
@@ -336,9 +342,8 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
 
 
 def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
-    """Do one step of merging a backup's sorted increments: find the context that comes next, and
-    return the readers that are at that context, each with its current item. The readers keep their
-    order."""
+    """Do one step of a k-way merge: return the readers that are positioned at the lowest-numbered
+    context, each paired with its current element. The readers keep their order."""
     present = [(reader, reader.item) for reader in readers if reader.item is not None]
     if len(present) < 2:
         return present

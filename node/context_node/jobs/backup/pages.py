@@ -2,11 +2,11 @@
 
     response: bytes = read_page(connection, RowsQuery([Want(ordinal=7)]))
 
-Each page is one short read transaction. A context that spans several pages is still a consistent
-snapshot: its mutable state is read with the first page, and later pages have only rows that were
-final by then.
+Each page is read in its own short transaction. A context that spans several pages is still copied
+consistently: everything that can change is in its first page, and later pages have only immutable
+rows.
 
-The pages come from a `BackupInput`: the nodes of a cluster, or their data directories.
+The same queries work on a running cluster and on the disks of stopped nodes (`BackupInput`).
 """
 
 from collections.abc import Iterator
@@ -61,15 +61,14 @@ LISTED_MAX: Final = 1_000
 events."""
 
 _ROW_BYTES: Final = 64
-"""Bytes counted for each row in addition to its payload, when estimating the size of a response to
-a backup."""
+"""The estimated overhead of one database row in bytes, used to keep the pages that a backup reads
+within their size limit."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
 
 Listing = list[tuple[int, bytes]]
-"""One page of a shard's contexts, in ascending order, each as (its number within the shard, a hash
-of its state). The hash tells a backup whether the context has changed. An empty page ends the
-list."""
+"""One page of the list of a shard's contexts, as sorted (internal context number, hash of its
+state) pairs. A backup compares the hashes to find changed contexts. An empty page marks the end."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -97,8 +96,8 @@ Result = TypeVar("Result")
 
 
 class Remainder(msgspec.Struct, array_like=True):
-    """A continuation token for a backup that reads a large context in several requests. It has the
-    last position read in each table, and in `end` the positions at which to stop."""
+    """A pagination token for backing up a context that is too large for one response. `end` says
+    where to stop, and the other fields say how far each database table has been read."""
 
     end: BackupCursor
     seq: int
@@ -124,7 +123,8 @@ class Want(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StateQuery(msgspec.Struct, frozen=True, tag="state"):
-    """Requests a shard's log position, clock and policies, as a `ShardState`."""
+    """A backup's request for a shard's general state, such as its applied Raft index and its named
+    policies. The response is a `ShardState`."""
 
 
 class ListQuery(msgspec.Struct, frozen=True, tag="list"):
@@ -136,17 +136,18 @@ class ListQuery(msgspec.Struct, frozen=True, tag="list"):
 
 
 class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
-    """Requests the rows of several contexts. The response covers as many as fit in a page, at least
-    one."""
+    """A backup's request for the database rows of several contexts. The response is limited in
+    size, so it may cover only the first few, but always at least one."""
 
     wants: Annotated[list[Want], msgspec.Meta(min_length=1, max_length=WANTS_MAX)]
 
 
 class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
-    """Requests a page of a context's messages in [first, last] from the Postgres archive.
+    """A backup's request for a page of a context's messages from Postgres, from seq `first` through
+    `last`.
 
-    The response is a list of `PackedMessage`: empty without an archive, and None if the context was
-    purged.
+    The response is a list of messages, which is empty if there is no archive. It is None if the
+    context has been permanently deleted.
     """
 
     ordinal: Number
@@ -155,10 +156,9 @@ class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
 
 
 class FileQuery(msgspec.Struct, frozen=True, tag="file"):
-    """Requests up to `FILE_PAGE_BYTES` of a context's file, from offset `start`.
+    """A backup's request for up to `FILE_PAGE_BYTES` of an attachment, starting at byte `start`.
 
     The response is None if the context no longer has the file, and empty if the file is corrupt.
-    `read_page` does not handle this query.
     """
 
     ordinal: Number
@@ -167,9 +167,11 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
 
 
 class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
-    """A backup's request for a page of a shard's audit events, from event number `first`. With
-    `is_restored`, it asks for the events that a restore took over from an earlier cluster, instead
-    of the shard's own."""
+    """A backup's request for a page of a shard's audit log, starting at event number `first`.
+
+    A restored cluster also keeps the audit log of the cluster that it came from. `is_restored`
+    selects that log.
+    """
 
     first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
     is_restored: bool = False
@@ -191,14 +193,15 @@ class ShardState(msgspec.Struct, frozen=True):
     archive_id: str
     policies: list[PolicyRow]
     erased_messages: int
-    """A counter of erased messages, by which a backup notices erasures while it runs."""
+    """How many messages have been erased in this shard. A backup compares the count before and
+    after copying, to detect erasures in between."""
 
 
 class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """One page of a context's rows, read for a backup."""
 
     batch: BackupBatch | None
-    """The rows, or None if the context was purged."""
+    """The rows, or None if the context has been permanently deleted."""
     is_continuation: bool = False
     """Whether these rows add to the previous backup's copy of the context. If False, they start a
     full copy that replaces it. Only meaningful in a context's first response."""
@@ -227,6 +230,7 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
             case ArchivedQuery():
                 result = []
             case FileQuery():
+                # Attachments may be in object storage, so callers answer this query themselves.
                 result = None
         index = read_applied(connection).index
     return encode_response(index, result)
@@ -276,8 +280,9 @@ class _Page:
         return RowsResponse(batch, known is not None, None if is_done else remainder)
 
     def _continues(self, row: ContextRow, meta: ContextMeta, known: BackupCursor) -> bool:
-        """Return whether the context has only grown since the earlier backup, so that it can be
-        copied incrementally. An erasure or a rollback to a volume snapshot breaks that."""
+        """Return whether a context can be backed up incrementally, starting from where the previous
+        backup stopped (`known`). It cannot if its history has changed since, as after an erasure or
+        a disk rollback."""
         anchor, checksum = self._anchor(row, meta, known.sealed_seq, known.version)
         return (
             anchor == known.anchor
@@ -342,8 +347,11 @@ class _Page:
         return rows
 
     def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
-        """Read a context's next rows into `batch` until the response reaches its size limit, and
-        advance the position `remainder`. Returns True if all rows have been read."""
+        """Read a context's next rows into `batch` until the page is full, and advance the
+        pagination token `remainder`. Returns True if no rows are left.
+
+        Messages up to `trimmed_seq` are allowed to be absent, because they have moved to Postgres.
+        """
         ordinal, end = batch.ordinal, remainder.end
         if remainder.seq < end.sealed_seq:
             span = rowid(ordinal, remainder.seq), rowid(ordinal, end.sealed_seq)
@@ -372,8 +380,8 @@ class _Page:
         return self._room > 0
 
     def _take(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
-        """Run an SQL query, and return its rows until the response reaches its size limit. The
-        first row is returned whatever its size."""
+        """Run an SQL query and return as many rows as it takes to fill this page. The first row is
+        returned however large it is."""
         rows, room = [], self._room
         with closing(self._execute(statement, values)) as found:
             for row in found:
@@ -389,7 +397,8 @@ class _Page:
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The cluster that is backed up. `now_ms` is its time, in Unix milliseconds."""
+    """Describes the cluster that is being backed up. `now_ms` is the current time on its clock, in
+    Unix milliseconds."""
 
     cluster_id: str
     shards: int
@@ -402,9 +411,11 @@ class BackupInput(Protocol):
     """The source of a backup's data: a running cluster, or the databases of stopped nodes."""
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        """Run a backup's query on a replica of the shard, and return the encoded response. The
-        replica must have applied the Raft log up to `index_min`, or, if that is None, every write
-        acknowledged so far. Raises `BackupError`."""
+        """Run a backup's query on a replica of the shard, and return the encoded response.
+
+        The replica must have applied the Raft log up to `index_min`. None demands a linearizable
+        read. Raises `BackupError`.
+        """
         ...
 
 
@@ -418,8 +429,8 @@ class ShardReader:
         self._index: int | None = None
 
     async def state(self) -> ShardState:
-        """Read the shard's log position, clock and policies. The first call reflects every write
-        acknowledged before it."""
+        """Read the shard's general state, such as its applied Raft index and its named policies. A
+        reader's first query is linearizable."""
         return await self._ask(StateQuery(), tuple[int, ShardState])
 
     async def listing(self, after: int, below: int) -> Listing:

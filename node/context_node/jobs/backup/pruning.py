@@ -1,8 +1,11 @@
-"""Removes old backups, and then the data files that no backup needs.
+"""Removes old backups, and then the data files that no remaining backup needs.
 
-Pruning may run concurrently with backups and other prunes. It deletes a manifest first, and only
-then checks which files are still needed. A new backup claims the files that it reuses first, and
-only then checks that their manifest still exists. So one of the two always notices the other.
+This is safe while other prunes or an incremental backup are running, because of the order of steps:
+
+- Pruning deletes an old backup's manifest, and then checks which data files are in use.
+- A new backup declares the files that it reuses, and then checks that their manifest exists.
+
+At least one of the two therefore notices the other.
 """
 
 import asyncio
@@ -18,23 +21,18 @@ from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.layers import OBJECTS
 
 SUPERSEDED_MS: Final = 60_000
-"""Idle time after which an unfinished backup is removed, if its cluster has completed a later
-backup."""
+"""Milliseconds without progress after which an unfinished backup is pruned, provided that its
+cluster has completed a newer backup."""
 
 ABANDONED_MS: Final = 24 * 3_600_000
-"""Idle time after which any unfinished backup is removed. Until then, the next backup can resume
-it."""
+"""Milliseconds without progress after which an unfinished backup is always pruned. Until then, the
+next backup can reuse its uploads."""
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """Says which backups of each cluster to keep: the newest `keep_last`, and all that are younger
-    than `keep_for_ms`. The newest always stays. If both are None, all stay.
-
-    If cluster B was restored from cluster A and `keep_for_ms` is set, A's backups count as B's, so
-    that A's last backup expires too. `keep_last` alone counts them apart, because A may still be
-    running.
-    """
+    """Which backups of each cluster to keep: the newest `keep_last`, plus all that are younger than
+    `keep_for_ms`. The newest backup is always kept. If both are None, all are kept."""
 
     keep_last: int | None = None
     keep_for_ms: int | None = None
@@ -56,11 +54,13 @@ async def prune(
     name: str | None = None,
     cluster: str = "",
 ) -> Pruned:
-    """Remove the backups that `retention` does not keep, and the data files that no other backup
-    needs. If `name` is given, remove the backups with that name or id instead.
+    """Remove the backups that `retention` does not keep, along with data files that are no longer
+    needed. `cluster` restricts this to clusters whose id has that prefix.
 
-    `cluster` limits expiry to clusters whose id has this prefix. Raises `BackupRefused` if the name
-    is unknown or a remaining manifest is damaged, and `BackupFailed`.
+    If `name` is given, only the backups with that name or id are removed.
+
+    Raises `BackupRefused` if the name is unknown or a remaining manifest is damaged, and
+    `BackupFailed` if the storage fails.
     """
     found = await survey(destination)
     if name is None:
@@ -89,6 +89,8 @@ def expired(
 ) -> list[Entry]:
     """Select the backups to remove, among the clusters whose id begins with `cluster`. `entries`
     must be sorted oldest first."""
+    # If cluster B was restored from cluster A, A's backups count as B's, so that A's last backup
+    # expires too. With `keep_last` alone they are counted apart, because A may still be running.
     heirs = {
         earlier: last.cluster_id
         for last in catalog.newest_of_clusters(entries)
@@ -108,7 +110,8 @@ def expired(
 
 
 def _expired_in_cluster(backups: list[Entry], retention: Retention, now_ms: int) -> Iterator[Entry]:
-    """Yield the expired and abandoned backups of one cluster, given oldest first."""
+    """Yield the backups of one cluster that are too old to keep, or that stalled before finishing.
+    `backups` must be sorted oldest first."""
     # A damaged backup, or one that lacks something, never takes the place of a sound one.
     sound = [position for position, entry in enumerate(backups) if entry.is_sound]
     has_rule = bool(sound) and retention != Retention()
@@ -164,11 +167,10 @@ async def _collect(
 
 
 async def _possible_bases(destination: Destination, entry: Entry, ids: set[str]) -> set[str]:
-    """Return the ids of the backups whose data files the backup `entry` may reuse, so that pruning
-    spares them.
+    """Return the backups among `ids` whose data files the backup `entry` might depend on.
 
-    `entry` comes from another release, and its manifest cannot be parsed. So this takes every
-    backup in `ids` that began no later, or whose id appears in the manifest's text.
+    This is a cautious guess for when `entry` was written by an unsupported release, so that its
+    list of files cannot be parsed.
     """
     paths = catalog.progress_path(entry.id), catalog.manifest_path(entry.id)
     text = b"".join([await destination.get(path) or b"" for path in paths])

@@ -37,7 +37,8 @@ SPLIT_VERSION: Final = 2
 the same backup differently."""
 
 PART_BYTES: Final = 512 << 10
-"""Target size of one restore request. The last batch may exceed it."""
+"""The size in bytes at which a restore sends its buffered rows to a shard. A request can be
+somewhat larger."""
 
 WAITING_BYTES_MAX: Final = 32 << 20
 """Maximum bytes that a restore buffers while it collects rows into one request per shard. With many
@@ -53,16 +54,16 @@ class RestorePlan:
     shards: int
     policies: list[PolicyRecord]
     erasures: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
-    """The messages that were erased after the backup, and that the restore must erase again:
-    (context id, seq) pairs by target shard. Seq 0 means the whole context."""
+    """The data that users erased after the backup was made, which the restore must erase again.
+    Maps each target shard to (context id, seq) pairs, where seq 0 means the whole context."""
     read_messages: int = 0
     """Number of messages read from the backup so far, for the progress bar."""
 
     async def parts(
         self, part_bytes: int = PART_BYTES
     ) -> AsyncGenerator[tuple[int, LoadPart], None]:
-        """Yield each restore request with its target shard. Finally each shard gets an empty
-        request, which completes its restore. Raises `BackupError`."""
+        """Yield the requests that load the backup into the cluster, as (target shard, request).
+        Each shard's last request is empty, which signals the end. Raises `BackupError`."""
         backup, size = restore_id(self.manifest), min(part_bytes, WAITING_BYTES_MAX // self.shards)
         outboxes = [_Outbox(backup) for _ in range(self.shards)]
         async for shard, batch in self._batches():
@@ -103,7 +104,8 @@ class RestorePlan:
 
 
 def restore_id(manifest: Manifest) -> str:
-    """Return the id by which shards recognize a resumed restore of the same backup."""
+    """Return the id for a restore of this backup. It is the same for every attempt, so that an
+    interrupted restore can be resumed."""
     return f"{manifest.id}/{manifest.cluster_id}/{SPLIT_VERSION}"
 
 
@@ -157,7 +159,7 @@ async def _newest_policies(destination: Destination, manifest: Manifest) -> list
 
 
 class _Outbox:
-    """Collects batches for one shard's next restore request."""
+    """A buffer for the rows that a restore will send to one shard in its next request."""
 
     def __init__(self, backup: str) -> None:
         self.batches: list[RowBatch] = []
@@ -167,7 +169,8 @@ class _Outbox:
         self._messages_bytes = 0
 
     def add(self, batch: RowBatch) -> RowBatch | None:
-        """Add as much of a batch as fits in the request. Returns the rest, or None."""
+        """Buffer as many of the batch's rows as fit in one restore request. Returns the rows that
+        did not fit, or None if all did."""
         for count, packed in enumerate(batch.messages):
             if self._messages_bytes > PART_MESSAGES_BYTES_MAX:
                 self.batches.append(RowBatch(batch.first_seq, batch.messages[:count]))

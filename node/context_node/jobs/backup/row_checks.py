@@ -1,7 +1,7 @@
-"""Validates messages and records from an archive or a backup before a shard loads them.
+"""Validates the data from a backup or the Postgres archive before it is restored.
 
-People can change both, so their contents are not trusted (S1). Data that passes these checks can be
-stored, read back and rendered by every replica.
+Either source could have been edited, so it is treated as untrusted input (promise S1 in
+docs/promises.md). Data that passes these checks is safe for every replica to store and serve.
 """
 
 from collections.abc import Mapping, Sequence
@@ -46,8 +46,8 @@ from context_windows.window.items import Item, message_items
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 NUMBER_MAX: Final = 2**53 - 1
-"""The largest accepted version, count or other number. Every JSON parser and database stores
-integers up to this value exactly."""
+"""The largest integer accepted in restored data, such as a version or a count. Every JSON parser
+and database can represent integers up to this value exactly."""
 
 TIME_MAX_MS: Final = 253_402_300_799_999
 """The end of the year 9999, the latest RFC 3339 timestamp."""
@@ -59,8 +59,8 @@ accepts, and low enough that a window's total fits in 63 bits."""
 WINDOW_ITEMS_MAX: Final = 1_000_000
 
 DEPTH_MAX: Final = 128
-"""Maximum nesting depth of restored JSON, twice the limit for requests. It is far below the depth
-at which the decoder fails, which can differ between nodes, so all replicas accept the same data."""
+"""Maximum nesting depth of JSON in restored data, twice the limit for API requests. The decoder's
+own limit can differ between nodes, so a fixed one is needed for all replicas to agree."""
 
 MALFORMED: Final = (
     msgspec.MsgspecError,
@@ -127,8 +127,11 @@ def message_id(body: bytes) -> str | None:
 
 
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
-    """Rebuild a restored window's contents from its stored description (`extents`) and the messages
-    that this refers to. Raises one of the exceptions in `MALFORMED` if the two do not match."""
+    """Rebuild and validate the contents of a restored window.
+
+    `extents` is the window's stored form, which refers to messages by seq, and `messages` supplies
+    those messages. A mismatch raises one of the exceptions in `MALFORMED`.
+    """
     items = restore_items(extents, messages)
     for item in message_items(items):
         edited = *item.skipped, *item.cleared, *item.stripped

@@ -1,13 +1,15 @@
-"""Computes embedding vectors of messages, for semantic search and recall.
+"""Computes embedding vectors of messages, so that they can be searched by meaning.
 
     embeddings = Embeddings(options, shards, histories, data_dir=…, jitter=…)
     await embeddings.indexer.run()  # until cancelled
     found = await embeddings.related(context.id, context.meta, branch, "Where does she live?")
 
-Vectors are derived data. Each node computes them for its own replicas in the background (`indexer`)
-and keeps them in one file (`store`), which is never replicated or backed up. `model` calls the
-embedding model, at an HTTP endpoint or in a local process (`child`). docs/design/search.md has the
-reasons.
+Each node computes the vectors for its own replicas. They can always be recomputed, so they are
+never replicated or backed up (see docs/design/search.md).
 
-Import `store` freely. The other modules load NumPy, which a node without a model does not need.
+- `indexer`: embeds new messages in the background.
+- `store`: keeps the vectors in a SQLite file.
+- `model`: calls the embedding model, over HTTP or in a local process (`child`).
+
+All modules except `store` load NumPy, so import them only if a model is configured.
 """

@@ -18,7 +18,8 @@ from typing import Any, Final
 import numpy as np
 
 TOKENS_MAX: Final = 256
-"""The model sees this many tokens of a text, as in Sentence Transformers' all-MiniLM-L6-v2."""
+"""Texts are truncated to this many tokens before they are embedded. Sentence Transformers uses the
+same limit for all-MiniLM-L6-v2."""
 
 GRAPHS: Final = ("onnx/model.onnx", "model.onnx")
 POOLING: Final = "1_Pooling/config.json"
@@ -82,8 +83,11 @@ class OnnxModel:
 
 
 def _find(model: str, *files: str, may_download: bool = True) -> Path | None:
-    """Return the path of the first of `files` that the model has, in its folder or on the Hugging
-    Face Hub. The cache is tried first, so it works offline."""
+    """Return the local path of the first of `files` that an embedding model has, or None.
+
+    `model` is a folder or a name on the Hugging Face Hub. Cached files are preferred to downloads,
+    so this works offline.
+    """
     if Path(model).is_dir():
         return next((path for file in files if (path := Path(model, file)).is_file()), None)
     from huggingface_hub import hf_hub_download

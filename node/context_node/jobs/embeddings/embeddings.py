@@ -1,4 +1,4 @@
-"""Finds the messages that are closest in meaning to a query, for search and recall."""
+"""Semantic search: finds the messages of a context that are closest in meaning to a query."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -23,12 +23,13 @@ RELATED_MAX: Final = 100
 """Maximum number of messages that semantic matching adds to a search."""
 
 READ_BYTES: Final = 1 << 20
-"""Bytes of stored vectors that a search compares with its query before it lets other searches
-run."""
+"""How many bytes of stored vectors a search processes at a time. Other searches can run between
+these steps."""
 
 
 class Related(NamedTuple):
-    """The messages that are closest to a query."""
+    """The result of a semantic search. `coverage` says whether all, some or none of the context's
+    messages could be searched."""
 
     closeness: dict[int, float]
     """Each message's similarity to the query, by seq, in (0, 1]."""
@@ -56,9 +57,12 @@ class Embeddings:
     async def related(
         self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf
     ) -> Related:
-        """Find a context's messages that are closest in meaning to `text`, among the seqs in
-        `branch`. If the embedding model fails or takes longer than `wait_s` or its own timeout, the
-        result is empty and marked "unavailable"."""
+        """Find the messages of a context that are closest in meaning to `text`. Only the seqs in
+        `branch` are searched.
+
+        If the embedding model fails or times out, the result is empty and marked "unavailable".
+        `wait_s` can shorten the configured timeout.
+        """
         if not (text := model_input(text)):
             return Related({}, "complete")
         query, fingerprint = await self._model.query(text, wait_s), self._model.fingerprint
@@ -116,6 +120,7 @@ def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:
 
 
 def _best(seqs: NDArray[np.int64], scaled: Floats) -> dict[int, float]:
-    """Return the highest positive similarities, by seq. Ties go to the newer message."""
+    """Return the `RELATED_MAX` best matches as {seq: similarity}, given parallel arrays of both.
+    Only positive similarities count, and ties go to the newer message."""
     order = np.lexsort((-seqs, -scaled))[:RELATED_MAX]
     return {int(seqs[at]): float(scaled[at]) for at in order if scaled[at] > 0}

@@ -42,8 +42,8 @@ logger = logging.getLogger("contextstore.embeddings")
 T = TypeVar("T")
 
 QUEUED_MAX: Final = 10_000
-"""Maximum number of contexts queued for embedding. The rest are found later by a scan of their
-shard."""
+"""Maximum number of contexts in the queue for embedding. Contexts that do not fit are picked up
+later by scanning their shard."""
 
 BATCH_TEXTS: Final = 32
 """Maximum number of texts in one call to the model. This is the default limit of Hugging Face's
@@ -57,7 +57,8 @@ PAGE_CONTEXTS: Final = 200
 tasks run."""
 
 LINGER_S: Final = 0.02
-"""How long an idle indexer waits for further messages, so that they share a batch."""
+"""Seconds to wait for more messages after one arrives, so that they can be embedded in a single
+call."""
 
 WATCH_S: Final = 0.5
 """Seconds between the indexer's checks for erased messages whose vectors must be deleted, and for
@@ -83,26 +84,27 @@ class Histories(Protocol):
 
 @dataclass(slots=True)
 class _Step:
-    """One context's share of an embedding batch: its messages and their new vectors."""
+    """The messages that one context contributes to a call to the embedding model, and the resulting
+    vectors."""
 
     before: Progress
     seq: int
-    """The seq up to which the context is embedded after this batch."""
+    """The seq of the last message that will have been embedded once this step is stored."""
     bodies: list[BodyRow] = field(default_factory=list)
     rows: list[Row] = field(default_factory=list)
 
 
 def belongs_to(progress: Progress, meta: ContextMeta) -> bool:
-    """Return whether stored vectors belong to this context, rather than to a purged context with
-    the same id."""
+    """Return whether the stored vectors described by `progress` belong to this context, and not to
+    a deleted context that had the same id."""
     return (progress.incarnation, progress.created_at_ms) == (meta.incarnation, meta.created_at_ms)
 
 
 class Indexer:
     """Embeds new messages and deletes the vectors of erased ones, in the background.
 
-    Call `note` for every shard event. `run` works until it is cancelled. `jitter` returns random
-    numbers in [0, 1).
+    Run `run` as a task, and call `note` whenever a context changes. `jitter` returns random numbers
+    in [0, 1), which vary the retry delays.
     """
 
     def __init__(
@@ -130,14 +132,15 @@ class Indexer:
         self._batch: list[str] = []
         """The ids of the contexts that are being embedded right now."""
         self._scans: dict[int, tuple[float, str]] = {}
-        """The shards to scan for contexts without vectors, each with the time to continue and the
-        last id scanned."""
+        """The pending scans for contexts that lack vectors. Maps each shard to (earliest time to
+        continue, last context id scanned)."""
         self._erased: set[str] = set()
-        """The contexts that may have vectors to delete."""
+        """The ids of contexts in which data was erased, and whose vectors still have to be cleaned
+        up."""
         self._examined: dict[int, object] = {}
-        """For each shard, the database object against which its vectors were last checked, or None
-        if the shard is not on this node. A different object, as after a Raft snapshot, causes a new
-        check."""
+        """Tracks which shards' vectors have been checked against their messages. Maps each shard to
+        the database that was checked, so that a replaced database is checked again. The value is
+        None for a shard that is not on this node."""
         self._changing = asyncio.Lock()
         """Serializes changes to the vector database, so that storing new vectors cannot race with
         deleting those of erased messages."""
@@ -183,10 +186,11 @@ class Indexer:
             self._store.close()
 
     async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
-        """Run `job` on the vector database's thread, and raise `RunError` if the database fails.
+        """Run `job` on the vector database's thread, and return its result.
 
-        A failure also deletes the database file, so that all vectors are computed anew. The
-        exception is a full disk, unless the job was deleting vectors (`is_deleting`).
+        If the database fails, this raises `RunError` and deletes the file, so that all vectors are
+        recomputed. If the disk is merely full, the file is kept. Pass `is_deleting=True` for a job
+        that erases vectors, to have the file deleted even then.
         """
         if self._worker.is_closed:
             raise RunError("store", "The node is stopping.")
@@ -208,8 +212,7 @@ class Indexer:
         return None if replica.machine.restore.is_running else replica
 
     def _failed(self, error: Exception) -> RunError:
-        """Count and log an error, and return it as a `RunError`. No embedding error stops the
-        node."""
+        """Count and log an error from embedding, and return it converted to a `RunError`."""
         if not isinstance(error, RunError):
             # Only the location and the type: the message may quote a conversation.
             where = "".join(traceback.format_tb(error.__traceback__))
@@ -269,8 +272,8 @@ class Indexer:
             self._model.adopt(stored)
 
     async def _scan(self) -> bool:
-        """Scan the next page of a shard, and queue its contexts that lack vectors. Returns False if
-        no scan was due."""
+        """Check the next few contexts of a shard that is being scanned for missing vectors, and
+        queue those that need embedding. Returns False if no shard is due for a scan."""
         now_s = self._loop.time()
         shard = next((shard for shard, (at_s, _) in self._scans.items() if at_s <= now_s), None)
         if shard is None:
@@ -354,13 +357,15 @@ class Indexer:
                 self.counters.messages += 1
 
     async def _store_steps(self, steps: Sequence[_Step], fingerprint: bytes) -> list[str]:
-        """Store newly computed vectors, and return the ids of the contexts that still have messages
-        to embed. Vectors are discarded if the model changed, or a message of their context was
-        erased, while they were computed."""
+        """Store newly computed vectors, and return the ids of the contexts that need more
+        embedding. `fingerprint` identifies the model that computed them."""
         async with self._changing:
+            # Vectors from a model that has since been replaced cannot be compared with new ones.
             if not fingerprint or fingerprint != self._model.fingerprint:
                 return self._batch
             metas = self._metas([step.before.id for step in steps])
+            # Skip contexts with a new erasure, because one of the vectors may be the erased
+            # message's.
             batch = [
                 (step.before._replace(seq=step.seq), step.rows)
                 for step in steps
@@ -391,9 +396,9 @@ class Indexer:
             await asyncio.sleep(WATCH_S)
 
     async def _examine(self, shard: int) -> None:
-        """Check all of a shard's vectors against its contexts, if the indexer may have missed
-        changes. That is so after a restart, a Raft snapshot, a restore, or the shard's move to
-        another node."""
+        """Resynchronize a shard's stored vectors with its messages, if changes may have been
+        missed. That can happen after a restart, a Raft snapshot, a restore, or a move of the shard
+        to another node."""
         replica = self._replica(shard)
         if replica is None and not self._has_left(shard):
             self._examined.pop(shard, None)
@@ -412,8 +417,8 @@ class Indexer:
         return self._shards.closed_reason is None and self._shards.held(shard) is None
 
     async def _reconcile(self, context_ids: Sequence[str]) -> list[tuple[Progress, ContextMeta]]:
-        """Delete these contexts' obsolete vectors, such as those of erased messages. For each
-        context that still exists, return how far it is embedded and its current state."""
+        """Delete these contexts' obsolete vectors, such as those of erased messages. Returns an
+        (embedding progress, context state) pair for each context that still exists."""
         async with self._changing:
             found = await self.in_thread(partial(self._store.progress, context_ids))
             gone, kept, present = [], [], []
@@ -439,9 +444,9 @@ class Indexer:
         return present
 
     def _metas(self, context_ids: Sequence[str]) -> dict[str, ContextMeta | None]:
-        """Look up the state of each context, without loading its messages. A context that does not
-        exist on this node maps to None. A context whose shard cannot be read right now is left out,
-        and that shard is checked again later."""
+        """Return the current state of each context, by id, without loading its messages. The value
+        is None if the context does not exist on this node. Contexts whose shard is temporarily
+        unreadable are omitted."""
         metas: dict[str, ContextMeta | None] = {}
         for context_id in context_ids:
             shard = shard_for(context_id, self._shards.count)

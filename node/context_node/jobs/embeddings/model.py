@@ -1,13 +1,11 @@
 """Calls the embedding model, with timeouts and health checks, and compares its vectors.
 
-The model is either an HTTP endpoint or an ONNX model in a child process (`child`).
+The model is either an HTTP endpoint or an ONNX model in a child process. Vectors are quantized to
+one signed byte per dimension. Dot products use integers, so every machine computes the same
+similarities.
 
-A vector has one signed byte per dimension. Only its direction matters, so it needs no scale. Dot
-products use integers, so similarities are the same on every machine.
-
-Invariant: only vectors from the same model are compared. The model's name does not prove that,
-because many servers ignore it. So a model is identified by its *fingerprint*: its vectors for a few
-fixed texts.
+Vectors from different models must never be compared. Many servers ignore the requested model name,
+so we identify a model by its *fingerprint*: the vectors that it returns for a few fixed texts.
 """
 
 import asyncio
@@ -37,11 +35,11 @@ TEXT_CHARS_MAX: Final = 2_000
 """Length to which a message or a query is truncated before it is embedded."""
 
 TEXT_CHARS_MIN: Final = 100
-"""A text that the model rejects is halved repeatedly, down to this length. If it is still rejected,
-it gets no vector."""
+"""If the embedding model rejects a text, we retry with its first half, and so on. Once the text is
+down to this many characters, we give up."""
 
 START_S: Final = 600.0
-"""Time limit for loading a model, which may be a download."""
+"""Seconds allowed for loading a local embedding model, including any download."""
 
 BATCH_S: Final = 60.0
 """Timeout for one call to the embedding model during background indexing."""
@@ -69,8 +67,8 @@ PROBES: Final = (
     "Moss grows slowly on the north side of old stones.",
     "明天图书馆不开门。",
 )
-"""Fixed texts whose vectors identify a model. They also give a baseline for the similarity of
-unrelated texts."""
+"""Sample texts that are embedded to detect a change of model, since another model gives other
+vectors. Searches also use them to measure how similar unrelated text is to a query."""
 
 
 def model_input(text: str) -> str:
@@ -81,7 +79,8 @@ def model_input(text: str) -> str:
 
 
 def is_same_model(one: bytes, other: bytes) -> bool:
-    """Return whether two fingerprints (the vectors of `PROBES`) come from the same model."""
+    """Return whether two sets of vectors, computed for the same sample texts, are similar enough to
+    come from the same embedding model."""
     if not one or len(one) != len(other):
         return False
     size = len(one) // len(PROBES)
@@ -90,8 +89,8 @@ def is_same_model(one: bytes, other: bytes) -> bool:
 
 
 class Model:
-    """The embedding model, with a cache of query vectors. It is enabled by `adopt` and disabled by
-    `suspend`."""
+    """A client for the configured embedding model, local or remote, with a cache for search
+    queries. It starts disabled: call `probe` to test the model, then `adopt` to enable it."""
 
     def __init__(self, name: str, options: EmbeddingOptions) -> None:
         self.fingerprint = b""
@@ -112,8 +111,8 @@ class Model:
         self._paused_until_s = 0.0
 
     async def probe(self) -> bytes:
-        """Embed the fixed test texts, and return their vectors as the model's fingerprint. Raises
-        `RunError`."""
+        """Check that the model works by embedding a few sample texts. Returns their concatenated
+        vectors, which serve as a fingerprint of the model. Raises `RunError`."""
         self.is_suspect = False
         if not self.fingerprint:
             async with time_limit(START_S, f"The model did not load in {START_S:g} s."):
@@ -143,7 +142,8 @@ class Model:
         await self._provider.close()
 
     async def embed(self, texts: Sequence[str]) -> list[bytes | None]:
-        """A vector for each text; None for one that the model refuses. Raises `RunError`."""
+        """Return an embedding vector for each text, or None for a text that the model rejects.
+        Raises `RunError` if the model fails."""
         if not texts:
             return []
         try:
@@ -299,8 +299,8 @@ class LocalModel:
         self._process: asyncio.subprocess.Process | None = None
         self._number = 0
         self._turn = asyncio.Lock()
-        """The lock held while one text is embedded. It is fair, so a query waits for one text and
-        not for a whole batch."""
+        """Lets only one text at a time be sent to the child process. It is released after each
+        text, so a search query need not wait for a whole batch."""
 
     async def start(self) -> None:
         """Start a new child process and wait until it has loaded the model. Raises `RunError`."""
@@ -367,7 +367,8 @@ def quantised(values: Sequence[float]) -> bytes:
 
 
 def cosines(query: bytes, joined: bytes) -> Floats:
-    """The cosine of `query` with each vector in `joined`, in [-1, 1]."""
+    """Return the cosine similarity of the vector `query` to each of the vectors concatenated in
+    `joined`. Vectors have one signed byte per dimension."""
     vector = np.frombuffer(query, np.int8).astype(np.int32)
     rows = np.frombuffer(joined, np.int8).reshape(-1, len(query)).astype(np.int32)
     squares = np.einsum("ij,ij->i", rows, rows).astype(np.float64) * float(vector @ vector)
@@ -376,11 +377,12 @@ def cosines(query: bytes, joined: bytes) -> Floats:
 
 
 def closeness(found: Floats, unrelated: Floats) -> Floats:
-    """Rescale the cosine similarities `found` so that they are comparable across embedding models:
-    their median becomes 0, and an exact match 1.
+    """Rescale the cosine similarities between a query and a chat's messages (`found`), so that the
+    median becomes 0 and an exact match stays 1. This makes scores comparable across embedding
+    models.
 
-    `unrelated` has the query's similarities to unrelated texts. They count towards the median,
-    which would otherwise be unreliable in a short chat.
+    A short chat has too few messages for a reliable median. So the query's similarities to some
+    unrelated sample texts (`unrelated`) are included in it.
     """
     # The cap prevents a division by zero when most messages equal the query.
     ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))

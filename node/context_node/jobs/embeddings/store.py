@@ -1,8 +1,8 @@
-"""Stores a node's embedding vectors in a SQLite database, which only one thread uses.
+"""Stores a node's embedding vectors in a SQLite database, which only one thread may use.
 
-The table `contexts` records up to which seq each context is embedded. An earlier message without a
-vector has no text, or is erased. A crash may lose the last transactions, which are then repeated.
-Deleted data is wiped from the file and its WAL before `delete` returns.
+The database also records up to which seq each context has been processed. Erased messages and those
+without text get no vector. If a crash loses the last transactions, those messages are simply
+embedded again. Deleted vectors are wiped from both the file and its WAL.
 """
 
 import json
@@ -39,7 +39,7 @@ CREATE TABLE IF NOT EXISTS vectors(key INTEGER PRIMARY KEY, vector BLOB NOT NULL
 
 @dataclass(slots=True)
 class EmbeddingCounters:
-    """The totals of semantic search, which are exported as metrics."""
+    """Counters for the Prometheus metrics on semantic search."""
 
     messages: int = 0
     """Messages that the model has embedded."""
@@ -59,8 +59,8 @@ class Progress(NamedTuple):
     seq: int
     """The seq up to which the context's messages are embedded."""
     erasures: int
-    """How many erasures the context had when its vectors were last updated. If it has more now,
-    some vectors must be deleted."""
+    """How many times messages had been erased from the context when its vectors were last updated.
+    A higher count now means that some vectors must be deleted."""
 
 
 Row = tuple[int, bytes]
@@ -156,9 +156,13 @@ class VectorStore:
                 database.executemany("INSERT OR REPLACE INTO vectors VALUES(?, ?)", keyed)
 
     def delete(self, gone: Iterable[str], kept: Iterable[tuple[Progress, Sequence[int]]]) -> None:
-        """Delete all vectors of the contexts in `gone`, and some vectors of those in `kept`. For
-        each (progress, seqs) in `kept`, these are the vectors of `seqs` and of all messages after
-        `progress.seq`."""
+        """Delete vectors, leaving no trace of them in the database's files.
+
+        Args:
+            gone: The ids of contexts that lose all their vectors.
+            kept: A (progress, seqs) pair for each context that loses only some. The vectors of
+                `seqs` are deleted, as are any after `progress.seq`.
+        """
         between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
         with self._database as database:
             for context_id in gone:

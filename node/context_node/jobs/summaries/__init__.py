@@ -3,11 +3,12 @@
     compactors = Compactors(node.runs, compact, with_files, options, now_ms=…, jitter=…)
     await compactors.run()  # until cancelled
 
-A shard's leader makes these calls, and they never delay an append. If a window exceeds its budget
-first, old messages are evicted without waiting for a summary.
+A shard's leader makes these calls, and appends never wait for them. If a window exceeds its budget
+before the summary arrives, it drops old messages instead.
 
-One attempt to replace a range of messages is a *run*. `scheduler` finds the windows that must
-shrink and reserves the range in the shard's log. `runner` then calls the compactor
-(`replacements`). The deterministic part, which every replica applies, is
-`context_windows.compaction`.
+- `scheduler`: finds the windows that must shrink, and chooses the messages to replace.
+- `runner`: starts each attempt (a *run*), stores its result, and handles failures.
+- `replacements`: makes the request to the model or webhook, and validates the response.
+
+The deterministic logic that every replica applies is in `context_windows.compaction`.
 """

@@ -1,7 +1,7 @@
-"""Calls to HTTP endpoints and to child processes that may be slow, wrong or dead.
+"""Helpers for calling models and webhooks safely, over HTTP or in a child process.
 
-Every response has a maximum size. Redirects are not followed: an endpoint
-could otherwise send the node, with its key, to any other address.
+Responses are limited in size. Redirects are not followed, because they could make the node send its
+API key to another address.
 """
 
 import asyncio
@@ -35,7 +35,8 @@ class RunError(Exception):
         super().__init__(message)
         self.cause = cause
         self.blames_endpoint = blames_endpoint
-        """Whether other contexts with the same endpoint would probably fail too."""
+        """True if the model or webhook itself seems to be at fault, so that calls for other
+        contexts would probably fail too."""
 
 
 class Refused(RunError):
@@ -59,8 +60,8 @@ class HttpCalls:
             await self._session.close()
 
     def key(self, name: str) -> str:
-        """Read the API key in the file `name` of the keys directory. `name` comes from a policy,
-        whose validation rules out paths. Raises `RunError`."""
+        """Read the API key from the file `name` in the keys directory. `name` must already be
+        validated as a plain file name. Raises `RunError`."""
         if self._keys_dir is None:
             raise RunError(
                 "key",
@@ -140,7 +141,7 @@ async def start_child(arguments: Sequence[str], environment: Mapping[str, str]) 
 
 
 async def stop_child(process: Process) -> None:
-    """Kill a child unless it has ended, and wait for it."""
+    """Kill a child process if it is still running, and wait for it to exit."""
     with suppress(ProcessLookupError):
         process.kill()
     await process.wait()
@@ -155,11 +156,11 @@ def _find_proxy(url: str) -> str | None:
 
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
-    """Raise `RunError` unless the HTTP status is 2xx. The error is of the subclass `Refused` if the
-    server rejected the request's content.
+    """Raise `RunError` unless the HTTP status is 2xx. If the server rejected this particular input,
+    the subclass `Refused` is raised.
 
-    Its text has the error code from the body `data`, and a hint for the user. `advices` maps
-    statuses to hints, and replaces the default hints.
+    The error message includes the provider's error code from the response body `data`, and a hint
+    for the user. Pass `advices` to supply your own hints by status.
     """
     if not 200 <= status < 300:
         code = _error_code(data)
@@ -208,7 +209,7 @@ _WORD = re.compile("[A-Za-z_]{3,60}")
 
 
 def decode_object(data: bytes) -> dict[str, Any]:
-    """The response as a JSON object. Raises `RunError`."""
+    """Parse a response body as a JSON object. Raises `RunError` if it is not one."""
     try:
         return msgspec.json.decode(data, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

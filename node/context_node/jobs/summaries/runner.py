@@ -55,29 +55,27 @@ LOOK_S = 0.25
 BACKOFF_MAX_S = 600.0
 
 KEY_BACKOFF_MAX_S = 20.0
-"""Maximum delay before a summary is retried after the model's API key was missing or rejected. It
-is short, because correcting the key does not end a delay that has begun. The circuit breaker still
-limits the calls."""
+"""Maximum seconds before retrying a summary that failed because of a missing or rejected API key.
+It is short, so that summaries resume soon after the key is fixed."""
 
 PAUSED_MS = 5_000
-"""How long a context's summary is postponed if its model or webhook keeps failing, or has too many
-calls running. A context that waits only for a running call starts as soon as that ends."""
+"""Milliseconds by which a context's summary is postponed if its model or webhook is too busy or
+keeps failing."""
 
 WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 """The number of attempts, and the pause between them, to store a summary while the shard is
 leaderless or overloaded."""
 
 WORKING_S = 900.0
-"""How long a successful summary counts as proof that a policy's settings work.
+"""For how many seconds after a successful summary the policy's settings are assumed to be correct.
 
-A provider's status 400 can mean that one chat is unacceptable, or that the settings or the credit
-are at fault. Within this time the error is reported only on the context, and afterwards on the
-policy too.
+An HTTP 400 from the model could be caused by one chat or by the settings. During this time it is
+blamed on the chat alone. Later, it also appears in the policy's status.
 """
 
 REFUSED_CONTEXTS_MIN = 3
-"""Summaries are reported as unhealthy once an endpoint has rejected this many contexts, and
-accepted none, for `WORKING_S`."""
+"""How many different contexts a summarizing model or webhook must reject before it is reported as
+unhealthy. It must also have had no success for `WORKING_S` seconds."""
 
 REVIEW_S = 1.0
 """Seconds between updates of the health status that says whether summarizing models and webhooks
@@ -102,8 +100,8 @@ class CompactorCounters:
 
 @dataclass(slots=True)
 class _Failing:
-    """Tracks a summarizing model or webhook whose calls for one tenant have all failed since the
-    time `since_s`."""
+    """An unbroken series of failed calls to one summarizing model or webhook, for one tenant.
+    `since_s` and `last_s` are the times of the first and the latest failure."""
 
     policy: str
     compactor: Compactor
@@ -112,7 +110,8 @@ class _Failing:
     since_s: float
     last_s: float
     refused: set[str] = field(default_factory=set)
-    """The ids of up to `REFUSED_CONTEXTS_MIN` contexts that the endpoint has rejected."""
+    """The ids of the contexts whose messages this model or webhook has rejected. At most
+    `REFUSED_CONTEXTS_MIN` are kept."""
 
     @property
     def refuses_all(self) -> bool:
@@ -154,21 +153,20 @@ class Compactors:
         """The contexts for which a summary is in progress, each with the address of its model or
         webhook, or "" until that is known."""
         self._paused: dict[Key, str] = {}
-        """The contexts whose summary is about to be skipped, because their model or webhook keeps
-        failing. Each maps to the last error, which is recorded so that the context's window shows a
-        warning."""
+        """The error to show on each context whose summary is being skipped because its model or
+        webhook keeps failing."""
         self._served_s: dict[str, float] = {}
         """When each tenant last started a summary, so that the tenant that has waited longest can
         go next."""
         self._works_until_s: dict[str, float] = {}
-        """For each policy, the time until which its settings are assumed to be correct, because a
-        summary has recently succeeded. Until then, a rejected request is blamed on the context and
-        not on the policy."""
+        """For each policy, the time until which its settings are assumed to be correct because a
+        summary recently succeeded. Until then, if the model rejects a chat, the policy is not
+        reported as broken."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
-        """Return the number of open circuit breakers. There is one for each tenant and failing
-        endpoint."""
+        """Return how many models and webhooks are paused because they keep failing. Each counts
+        once per affected tenant."""
         return self.circuits.open_count(self._loop.time())
 
     async def run(self) -> None:
@@ -232,9 +230,9 @@ class Compactors:
         return [key for tenant in tenants for key in waiting[tenant]]
 
     def _full_addresses(self) -> set[str]:
-        """Return the addresses of the models and webhooks that may get no further concurrent call.
-        Each may use all but one of the node's `compactions_max` calls, so that a slow server cannot
-        block the others."""
+        """Return the addresses of the models and webhooks that have reached their limit of
+        concurrent calls."""
+        # Leave one of the node's slots free, so that a slow server cannot block all the others.
         most = max(1, self._options.compactions_max - 1)
         return {address for address, runs in Counter(self._busy.values()).items() if runs >= most}
 
@@ -270,8 +268,11 @@ class Compactors:
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
-        """Decide whether a context's summary may start now. If so, count it as running and return
-        0. If its model or webhook is too busy or keeps failing, return the milliseconds to wait."""
+        """Return how many milliseconds a context's summary must wait, because its model or webhook
+        is too busy or keeps failing. If the result is 0, the summary is now counted as running.
+
+        `shows_error` says whether the context already reports an error from an earlier attempt.
+        """
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
             if (due := self._runs.due.get(key)) is not None:
@@ -355,7 +356,8 @@ class Compactors:
         raise AssertionError(f"no compactor for {type(run.compactor).__name__}")
 
     async def _inlined(self, run: CompactorRun) -> CompactorRun:
-        """Return `run` with the contents of files inlined in its messages, for a webhook."""
+        """Return a copy of `run` whose messages contain their attachments' content instead of
+        references, ready to be sent to a webhook."""
         try:
             messages = await self._with_files(run.context_id, run.messages)
         except ApiError as error:
@@ -415,7 +417,7 @@ CIRCUIT_BACKOFF = Backoff(first_s=10.0, max_s=300.0)
 
 FORGOTTEN_S = 900.0
 """Seconds without a call after which the failures of a model or webhook are forgotten. This exceeds
-the longest retry delay, so by then no context is waiting for it."""
+the longest retry delay, so failures are never forgotten between retries."""
 
 
 @dataclass(slots=True)
@@ -449,7 +451,8 @@ class Circuits:
         return True
 
     def note(self, config: Hashable, now_s: float, *, has_failed: bool) -> bool:
-        """Note the result of a call. Returns whether it opened the circuit."""
+        """Record whether a call to a model or webhook failed. Returns True if this failure has just
+        opened the circuit breaker."""
         if not has_failed:
             self._failing.pop(config, None)
             return False

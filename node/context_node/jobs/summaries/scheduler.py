@@ -1,14 +1,13 @@
-"""Finds the contexts whose old messages a model or a webhook should replace, usually by a summary,
-and chooses those messages.
+"""Decides which contexts need a summary, and which of their messages to summarize.
 
-A context is queued when its window grows beyond the policy's threshold. A shard's new leader finds
-such contexts by a scan. Each is checked again before the call, so the queue may have too many
-contexts, but never too few.
+A context is queued when its window grows beyond its policy's threshold. A shard's new leader
+rebuilds the queue by scanning the shard. The queue must never miss a context, but extra entries are
+harmless, because each is checked again before the model or webhook is called.
 
-If a window overflowed and dropped messages before they were summarized, those are summarized first.
+If a window has overflowed and dropped messages, those messages are summarized first.
 
-Each attempt (a *run*) is recorded in the shard's Raft log, so that no other node starts it too.
-`Writes.compact` stores the result, but only if the chosen messages have not changed meanwhile.
+Each attempt (a *run*) is recorded in the shard's Raft log, so that no other node duplicates it. Its
+result is stored only if the chosen messages have not changed meanwhile.
 """
 
 import asyncio
@@ -69,7 +68,7 @@ WATCH_S = 0.5
 """Interval between checks for shards that this node has begun to lead."""
 
 Key = tuple[int, str]
-"""Shard and id of a context."""
+"""Identifies a context as (shard number, context id)."""
 
 
 @dataclass(slots=True)
@@ -78,10 +77,10 @@ class Due:
     window."""
 
     at_ms: int = 0
-    """The earliest time to check the context again, in Unix milliseconds."""
+    """The earliest time (Unix ms) at which to try summarizing this context."""
     seen_version: int = -1
-    """The context's version when a check last found no messages to summarize. If the next check
-    finds the same version, the context leaves the queue."""
+    """The version that the context had when the scheduler last found nothing in it to summarize. If
+    that happens twice at the same version, the context is removed from the queue."""
     address: str = ""
     """The address of the model or webhook, if the context is waiting because that server has too
     many calls running. Otherwise empty."""
@@ -104,9 +103,11 @@ def needs_run(context: Context, plan: Plan) -> bool:
 
 
 class DueContexts:
-    """The queue of contexts that wait for a model or a webhook to shorten their windows. Call
-    `note` whenever a context changes. Keep `run` running, which finds such contexts in shards that
-    this node begins to lead."""
+    """The queue of contexts that are waiting for a model or a webhook to shorten their windows.
+
+    Call `note` whenever a context changes. Also start `run` as a task, which refills the queue when
+    this node becomes a shard's leader.
+    """
 
     def __init__(self, shards: ShardDirectory) -> None:
         self._shards = shards
@@ -151,7 +152,7 @@ class DueContexts:
             self.add(key)
 
     def add(self, key: Key) -> None:
-        """Queue a context for a summary, and cancel any delay that it had in the queue."""
+        """Queue a context for a summary. If it is already queued but postponed, make it due now."""
         self._due[key] = Due()
         self.wake()
 
@@ -163,10 +164,10 @@ class DueContexts:
         return self._due.get(key)
 
     def ready(self, now_ms: int, full: Container[str]) -> Iterator[tuple[Key, Due]]:
-        """Yield the queued contexts whose summary may be tried now, longest waiting first. `full`
-        has the addresses of the models and webhooks with too many running calls. A context that was
-        postponed for that reason is yielded as soon as its address is no longer in `full`."""
+        """Yield the queued contexts that may be summarized now, longest waiting first. `full` holds
+        the addresses of the models and webhooks that are at their limit of concurrent calls."""
         for key, due in self._due.copy().items():
+            # A context that was postponed for a busy server may go as soon as that server has room.
             is_ready = due.at_ms <= now_ms or (due.address and due.address not in full)
             if is_ready:
                 yield key, due
@@ -229,28 +230,28 @@ T = TypeVar("T")
 # --- runs ----------------------------------------------------------------------------------------
 
 AGAIN_MS = 1_000
-"""Delay before a queued context is checked again, if it had no messages to summarize or the start
-of its summary could not be written to the Raft log."""
+"""Milliseconds before the scheduler looks at a queued context again if its summary could not be
+started."""
 
 ERROR_CHARS_MAX = 500
 """Length to which the error of a failed summary is truncated before it is stored with the context.
 Part of the text may come from an external server."""
 
 ITEMS_AT_ONCE = 100
-"""For a window with up to this many messages, those to summarize are chosen and encoded on the
-event loop, in at most 0.5 ms. Larger windows use a thread."""
+"""The number of messages in a window above which a summary's input is prepared in a thread. Smaller
+windows take at most 0.5 ms, so they are handled on the event loop."""
 
 TURN_S = 0.05
 """Maximum seconds that a summary's write to the Raft log waits for clients' appends, so that they
 can share one fsync."""
 
 WRITE_MS = 5_000
-"""Time allowed for storing a summary, on top of the model's timeout. After both have passed, the
-attempt counts as dead and another may begin."""
+"""Milliseconds allowed for storing a summary, on top of the model's timeout. An attempt that
+exceeds both is presumed dead, and another may start."""
 
 FAILURE_MS = 15 * 60_000
-"""How long a policy's status reports a failed summary, counted from the failure. The error stays
-longer while the affected context still waits for a retry."""
+"""Milliseconds for which a failed summary is shown in its policy's status. It is shown longer if
+the context is still waiting for a retry."""
 
 MESSAGES_PER_READ = 8
 
@@ -260,13 +261,16 @@ ReadMessages = Callable[[Replica, Context, list[Range]], Awaitable[list[StoredMe
 
 
 class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
-    """One attempt to replace a range of a window's messages through a model or a webhook. The
-    result is accepted only if that range has not changed since `version`."""
+    """One attempt to have a model or a webhook shorten a context's window.
+
+    `covers` is the first and last seq of the messages to replace. The result is discarded if they
+    have changed since the context was at `version`.
+    """
 
     key: Key
     name: str
-    """The cluster-wide unique id of this attempt. It is sent as the `webhook-id` header, and is the
-    idempotency key for storing the result."""
+    """An id for this attempt to shorten a window, unique in the cluster. It is sent as the
+    `webhook-id` header, and serves as the idempotency key when the result is stored."""
     number: int
     compactor: Compactor
     failures: int
@@ -278,13 +282,13 @@ class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
     version: int
     incarnation: int
     used_tokens: int
-    """The token count of the messages to replace."""
+    """The token count of the messages that are being summarized or sent to the webhook."""
     max_tokens: int
     """The token limit for the summary, or for the messages that a webhook returns."""
     tokenizer: str
     model: str
     messages: bytes
-    """The messages to replace, as a JSON array."""
+    """The messages to summarize or to send to the webhook, as a JSON array."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,8 +310,8 @@ class Scheduler:
     ) -> None:
         self.due = DueContexts(store.shards)
         self._errors: dict[str, Failure] = {}
-        """The error of each policy whose last call to its model or webhook from this node failed,
-        by policy name."""
+        """The latest error from each policy's summarizing model or webhook, by policy name. A
+        successful call removes the entry."""
         self._store = store
         self._shards = store.shards
         self._rules = rules
@@ -345,8 +349,8 @@ class Scheduler:
         """Choose a context's next messages to summarize, and record the attempt in the Raft log.
         Returns the job to run, or None if there is nothing to do now.
 
-        The callback `pause_ms` can postpone the attempt by returning a delay other than 0. It gets
-        the settings of the model or webhook, and whether the context's last attempt left an error.
+        `pause_ms(settings, last_attempt_failed)` lets the caller postpone the attempt. It returns a
+        delay in milliseconds, or 0 to go ahead.
         """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
@@ -394,9 +398,12 @@ class Scheduler:
         return run if await self._confirm(replica, run) else None
 
     async def _confirm(self, replica: Replica, run: CompactorRun) -> bool:
-        """Check, just before messages are sent to a model or a webhook, that neither they nor the
-        policy have changed since they were chosen. Otherwise cancel the attempt and return False,
-        so that erased messages are never sent out."""
+        """Return whether the messages chosen for a summary may still be sent to the model or
+        webhook.
+
+        If the messages or the policy have changed meanwhile, the attempt is cancelled. This keeps a
+        message that was just erased from being sent out.
+        """
         current = replica.context(run.context_id)
         if current is None or current.meta.incarnation != run.incarnation:
             return False
@@ -410,9 +417,12 @@ class Scheduler:
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
     ) -> tuple[int, list[Item]]:
-        """Read the oldest messages that the window dropped before they could be summarized, about
-        as many as fill one window. Returns the first seq of their range, and the messages. The list
-        is empty if there are none or the read fails."""
+        """Read messages that overflowed the window before they could be summarized. Takes the
+        oldest ones, up to about one window's worth.
+
+        Returns (first seq for the summary to cover, messages). The list is empty if there are no
+        such messages or the read fails.
+        """
         if not (evicted := context.meta.window.unsummarized):
             return 0, []
         unseen = without(evicted, context.meta.visible().ranges)
@@ -466,8 +476,8 @@ class Scheduler:
         return None
 
     def _time(self, replica: Replica) -> int:
-        """The present time, but not before that of the shard's newest command: another leader's
-        clock may have been ahead."""
+        """Return the current time in Unix milliseconds, or the time of the shard's latest write if
+        that is later. A previous leader's clock may have been ahead of ours."""
         return max(self._now_ms(), replica.machine.clock_ms)
 
     async def fail(
@@ -523,8 +533,8 @@ async def _read_run(
     choice: Choice,
     compactor: Compactor,
 ) -> CompactorRun:
-    """Build the job for a summarizing model or a webhook. It gets those of the messages in `items`
-    that lie in the seq range `choice`."""
+    """Build the job for a summarizing model or a webhook, from the messages in `items` whose seqs
+    are in the range `choice`. `number` is the serial number of this attempt for the context."""
     read = partial(_read_range, items, choice, meta.last_seq)
     messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
     return CompactorRun(
@@ -547,7 +557,8 @@ async def _read_run(
 
 
 def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, int]:
-    """Return the chosen messages as a JSON array, and their token count."""
+    """Return the messages in `items` whose seqs are in the range `choice`, as (JSON array, total
+    tokens)."""
     inside = items_in(items, choice.first, choice.last, last_seq)
     messages = b"[%b]" % b",".join([item.body for item in inside])
     return messages, sum(item.tokens for item in inside)

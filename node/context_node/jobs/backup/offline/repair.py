@@ -1,11 +1,10 @@
-"""Salvages a shard's damaged or incomplete database into a new one, for a backup of stopped nodes.
+"""Salvages a shard's damaged or incomplete database, so that stopped nodes can be backed up.
 
-Missing messages come from the Postgres archive if it has them. Otherwise each gets a placeholder,
-so that all seqs stay the same. A lost attachment is replaced by a note, because it would fail every
-read. A context with any such loss also loses its past windows and idempotency keys.
+Missing messages are fetched from the Postgres archive if possible. Otherwise they are replaced with
+placeholders, so that seqs do not shift. Lost attachments get placeholders too. A context that needs
+a placeholder also loses its idempotency keys and the history of its window.
 
-This module also applies Raft log entries without a running node (`Replay`), and reads attached
-files from a recovered database.
+This module can also replay a Raft log, and read attachments, without a running node.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
@@ -83,8 +82,8 @@ from context_windows.window.items import Info, timestamp
 from context_windows.window.preambles import NO_PREAMBLE
 
 ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
-"""A function (context id, incarnation, first, last) that returns the archived messages with seqs in
-[first, last]."""
+"""An async function that reads a range of a context's messages from Postgres. Its arguments are the
+context's primary key (id and incarnation), then the first and last seq."""
 
 LOST_TEXT = "[This message was lost.]"
 LOST_FILE_TEXT = "[This file was lost.]"
@@ -115,16 +114,18 @@ class Replay:
         self._index, self._term = store.applied().index, store.applied().term
 
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
-        """Apply Raft log entries to the shard's database, and store their effects.
+        """Apply Raft log entries to the shard's database.
 
-        `rebuilt` names the contexts whose windows were rebuilt after data loss. Their commands skip
-        the check that the window is unchanged. Raises `BackupRefused` for an entry that needs
-        another release, and `msgspec.DecodeError` for an unknown command.
+        Some logged writes are valid only if their context's window has not changed. That check is
+        skipped for the context ids in `rebuilt`, whose windows had to be repaired.
+
+        Raises `BackupRefused` for an entry that needs another release, and `msgspec.DecodeError`
+        for an unknown command.
         """
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
-            # Archive positions would only trim messages.
+            # Replaying the archiver's progress would only delete messages that the backup needs.
             if command is not None and not isinstance(command, NoteArchived):
                 try:
                     check_rules(command)
@@ -167,16 +168,19 @@ class Replay:
 
 
 class Repair:
-    """Salvages a damaged shard database into a new one. `lost_files` has the digests of files to
-    remove. Afterwards, `losses` tells the user what could not be saved."""
+    """Copies everything readable from a damaged shard database into a new one.
+
+    `lost_files` holds the digests of attachments that are known to be lost. After `write`, `losses`
+    describes for the user what could not be saved.
+    """
 
     def __init__(
         self, old: StateStore, archive: ReadArchive | None, lost_files: Collection[bytes] = ()
     ) -> None:
         self.losses: list[str] = []
         self.rebuilt: list[str] = []
-        """The ids of the contexts whose windows the repair has rebuilt, because a message or a file
-        in them was lost."""
+        """The ids of the contexts whose window had to be rebuilt, because it included a lost
+        message or attachment."""
         self._old = old
         self._archive = archive
         self._lost_files = lost_files
@@ -338,8 +342,8 @@ class Repair:
 async def read_file_page(
     connection: apsw.Connection, bucket: Destination | None, query: FileQuery
 ) -> bytes:
-    """Answer a backup's request for a piece of an attached file from a stopped node's database, in
-    the same encoding as a running node. Raises `BackupError`."""
+    """Read a piece of an attachment from a stopped node's database, for a backup. The result is
+    encoded like a running node's response to `query`. Raises `BackupError`."""
     statement = "SELECT record FROM file_holders WHERE ordinal=? AND digest=?"
     size = decode_held(connection.execute(statement, (query.ordinal, query.digest)).get).size_bytes
     stop = min(size, query.start + FILE_PAGE_BYTES)
@@ -348,7 +352,8 @@ async def read_file_page(
 
 
 async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> set[bytes]:
-    """The digests of the files whose content is damaged or missing. Raises `BackupError`."""
+    """Verify every attachment in a shard's database, and return the digests of those that are
+    damaged or missing. Raises `BackupError`."""
     lost = set()
     held: list[Any] = connection.execute(
         "SELECT digest, record FROM file_holders GROUP BY digest"
@@ -362,8 +367,8 @@ async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> 
 
 
 def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
-    """Salvage the rows of a context that was still being forked or restored when the node stopped,
-    because replaying the Raft log may complete it. Returns False if any row is damaged."""
+    """Copy the rows of a half-created context, whose fork or restore was in progress when the node
+    stopped. Replaying the Raft log may still complete it. Returns False if any row is damaged."""
     span = f"row_id BETWEEN {rowid(ordinal, 0)} AND {rowid(ordinal, SEQ_MASK)}"
     return _copy_rows(source, target, "messages", span) and all(
         _copy_rows(source, target, table, f"ordinal={ordinal}") for table in _LOADED_TABLES
@@ -405,7 +410,8 @@ def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
 
 
 def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage:
-    """Replace each part of a message that has one of these lost files with a short note."""
+    """Return a copy of a message in which the attachments with these digests are replaced by a note
+    saying that the file was lost."""
     body, info = msgspec.json.decode(message.body), info_decoder.decode(message.info)
     parts, tokens = list(info.parts), info.tokens
     for position, part in enumerate(info.parts):
@@ -422,7 +428,7 @@ def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage
 
 
 def _without(extents: list[Extent], lost: set[int]) -> list[Extent]:
-    """Remove the lost messages from a window's stored list of contents."""
+    """Return a window's contents (`extents`) without the messages whose seqs are in `lost`."""
     kept: list[Extent] = []
     for extent in extents:
         if isinstance(extent, Unchanged):
@@ -447,9 +453,9 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:
-    """Return a logged command without its precondition that the context's window is unchanged.
-    After a repair has rebuilt the window, that precondition would reject writes that the cluster
-    had acknowledged."""
+    """Return a copy of a Raft command that applies even if its context's window has changed.
+    Repairing a damaged context can change its window, and acknowledged writes must still be
+    replayed afterwards."""
     if command.basis is None:
         return command
     return replace(command, basis=replace(command.basis, epoch=None, version=None))

@@ -1,10 +1,10 @@
-"""Recovers each shard from the newest of its surviving replicas, and says what may be missing.
+"""Recovers each shard from the disks of stopped nodes, and reports what may be missing.
 
-The newest log is the one that would win an election (Raft thesis, section 3.6.1). All its entries
-are applied, because a lost leader may have acknowledged those that are not known to be committed.
+It prefers the most up-to-date Raft log, as an election would (Raft thesis, section 3.6.1). Even
+entries that are not known to be committed are applied, because the lost leader may have
+acknowledged them to clients.
 
-The log and the state databases of each data directory are opened as copies, also if they are
-damaged.
+All databases are copied before they are opened, so the originals never change.
 """
 
 import fcntl
@@ -32,9 +32,13 @@ from context_node.storage.sqlite import MARK_SUFFIX, connect
 from context_windows.window.items import timestamp
 
 _ATTEMPTS = (("", "-wal", MARK_SUFFIX), ("", "-wal"), ("",))
-"""The files, by suffix, with which to try opening a possibly damaged SQLite database. The first
-attempt uses all. The second omits our file that detects lost commits, so the WAL is read up to its
-first damage. The third omits the WAL too."""
+"""Three ways to open a possibly damaged SQLite database, tried in order. Each lists the suffixes of
+the files to use:
+
+1. The database, its WAL, and our own file for detecting lost commits.
+2. The database and its WAL, which SQLite reads up to the first damage.
+3. The database alone.
+"""
 
 LOSSES_MAX = 1_000
 """Maximum number of warnings about damaged contexts that a recovery from stopped nodes lists. The
@@ -54,8 +58,8 @@ class Directory:
     has_whole_log: bool = False
 
     def state_files(self) -> Iterator[tuple[int, Path]]:
-        """Yield (shard, path) for each shard database in the directory. If the node's Raft log is
-        intact, it tells which of a shard's databases is current, and the others are skipped."""
+        """Yield (shard, path) for each shard database in the directory. Outdated copies are skipped
+        if the node's Raft log, which names the current ones, is intact."""
         for path in sorted(self.path.glob("state/*")):
             if name := STATE_NAME.fullmatch(path.name):
                 replica = self.replicas.get(shard := int(name[1]))
@@ -112,7 +116,8 @@ class _Choice:
 
     @property
     def end(self) -> tuple[int, int]:
-        """The (term, index) of the last log entry that this recovery includes."""
+        """The (term, index) of the last Raft log entry that the shard will have if it is recovered
+        this way."""
         applied = self.state.store.applied()
         index, term = self.entries[-1][:2] if self.entries else (applied.index, applied.term)
         return term, index
@@ -141,18 +146,18 @@ class Survivors:
         self._absent: list[int] = []
         self._damaged: list[int] = []
         self._uncertain: dict[int, int] = {}
-        """The time of the last recovered write, for each shard that may lack acknowledged
-        writes."""
+        """The recovered shards that may be missing acknowledged writes. Maps each to the time (Unix
+        ms) of the last write that it does have."""
         self._losses: list[str] = []
 
     async def recover(
         self, shard: int, archive: ReadArchive | None = None, bucket: Destination | None = None
     ) -> Path:
-        """Recover a shard's newest state into a new database, which is empty if no replica
-        survived.
+        """Recover a shard into a new database file, and return its path. The database is empty if
+        no replica survived.
 
-        `bucket` is the object storage with attached files. Raises `StorageError`, `OSError`, and
-        the errors of `archive` and `bucket`.
+        `archive` reads missing messages from Postgres, and `bucket` holds the attachments. Their
+        errors propagate, as do `StorageError` and `OSError`.
         """
         path = await self.recover_state(shard, archive)
         # Files are checked after the log is replayed, because logged messages may have lost files
@@ -191,8 +196,8 @@ class Survivors:
 
     @property
     def may_lack_erasures(self) -> bool:
-        """Whether the recovered data may not know of recent erasures, because a shard was missing,
-        damaged or possibly out of date."""
+        """Whether recently erased data might reappear in the recovered shards, because one of them
+        was missing, damaged or possibly out of date."""
         return bool(self._absent or self._uncertain or self._damaged)
 
     def warnings(self) -> list[str]:
@@ -272,9 +277,11 @@ class Survivors:
         return new.path
 
     def _has_all_writes(self, shard: int, chosen: _Choice) -> bool:
-        """Return whether a recovered shard is sure to have every acknowledged write. Each such
-        write reached a majority of the replicas, so this holds if the replicas whose logs could not
-        be read are no majority."""
+        """Return whether a recovered shard is certain to have every acknowledged write.
+
+        Each such write is on a majority of the replicas. So none can be missed unless the
+        unreadable replicas form a majority by themselves.
+        """
         members = ConfState.decode(chosen.state.store.applied().conf_state)
         if any(kind != EntryKind.NORMAL for _, _, kind, _, _ in chosen.entries):
             return False  # the voters have changed
@@ -323,12 +330,13 @@ def _read_log(directory: Directory, copy: Path) -> None:
 
 
 def _copy(original: Path, copy: Path, suffixes: tuple[str, ...]) -> bool:
-    """Copy a database's files, and return whether it exists. An empty file counts as missing,
-    because SQLite would take it for a new database."""
+    """Copy the files of a SQLite database that have the given suffixes, such as "-wal". Returns
+    False if the main file is missing or empty."""
     remove_database(str(copy), REAL_DISK)
     for suffix in suffixes:
         with suppress(FileNotFoundError):
             shutil.copyfile(f"{original}{suffix}", f"{copy}{suffix}")
+    # SQLite would silently treat an empty file as a new database.
     return copy.exists() and copy.stat().st_size > 0
 
 
