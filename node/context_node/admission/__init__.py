@@ -1,13 +1,19 @@
 """Admission control: shares a node's CPU time and memory fairly among clients, and refuses requests
 when the node is overloaded.
 
+A request waits to be admitted, and then pauses about every millisecond to let others run:
+
     with await admission.admit(("key-1", Lane.WRITES), body_bytes):  # may raise `Overloaded`
-        for item in items:
+        for message in messages:
             await next_slice()
             ...
 
-Requests run in time slices of about a millisecond. `fair_queue` decides which request is next, and
-`scheduler` makes the others wait. Raft, health probes and administration bypass the queue, so they
-wait for one slice at most. `rates` and `storage_limits` enforce the limits of API keys. `streams`
-counts the memory of streams. docs/design/requests.md gives the reasons.
+Raft traffic, health probes and administrative requests are never queued.
+
+- `fair_queue` decides which request runs next.
+- `scheduler` suspends and wakes the requests' asyncio tasks.
+- `rates` and `storage_limits` enforce the limits of API keys.
+- `streams` limits the memory used by event streams.
+
+See docs/design/requests.md for the design.
 """

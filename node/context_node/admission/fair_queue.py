@@ -1,12 +1,14 @@
-"""Decides which requests run in each iteration (*turn*) of the event loop, and which are refused.
-It needs no I/O and no clock.
+"""Decides which client requests run next on a busy node, and which are refused.
 
-A *flow* is one client's requests of one kind, such as its reads. Each iteration runs requests for
-one time slice, and the flow that has used the least time goes first (start-time fair queueing:
-Goyal et al., 1996). A flow is *light* if it has used no more than its fair share. If a flow's queue
-stays long, its oldest requests are refused (CoDel, as in Maurer: Fail at Scale, 2015).
+Each client has a separate queue for each kind of request, such as reads. The code calls such a
+queue a *flow*, and one iteration of the event loop a *turn*. In each iteration, requests may run
+for about a millisecond.
 
-Invariant: the new requests of a flow start in order.
+The queue whose requests have used the least time goes first (start-time fair queueing: Goyal et
+al., 1996). Within a queue, requests start in order of arrival. If a queue stays long, its oldest
+requests are refused (CoDel, as in Maurer: Fail at Scale, 2015).
+
+This module does no I/O, and the caller passes in the time.
 """
 
 import math
@@ -19,41 +21,43 @@ from itertools import chain, islice
 from context_node.base.config.settings import KIB, MIB, AdmissionLimits
 
 SLICE_S = 0.001
-"""Length of a time slice. After it, no more requests start in the same event loop iteration."""
+"""How many seconds of each event loop iteration may be spent on client requests. Requests that have
+not run by then wait for a later iteration."""
 # Below the log writer's `QUIET_TURNS`, so that writes before and after the break share one fsync.
 REST_TURNS = 2
-"""Number of event loop iterations for which busy clients are held back after a time slice has been
-used up. The break lets the requests that have already started make progress."""
+"""After client requests have used all the time allowed in one event loop iteration, busy clients
+must pause for this many iterations. The pause lets requests that have already started make
+progress."""
 LONG_REST_TURNS = 10
-"""Number of event loop iterations for which busy clients are held back while a client that sends
-little has a request in progress. It is long enough for that client's write to reach the Raft
-log."""
+"""How many event loop iterations busy clients must pause so that a quiet client's request is served
+quickly. The pause is long enough for a write to reach the Raft log."""
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
-"""When an event loop iteration takes longer than `LONG_TURN_S`, up to `OVERTAKERS_MAX` small
-requests may skip the queue. Going through the queue would delay them by two more slow
-iterations."""
+"""When an event loop iteration takes longer than `LONG_TURN_S` seconds, up to `OVERTAKERS_MAX`
+small requests may start without queueing. Queueing would delay them by two more slow iterations."""
 BUSY_TURN_S = 0.004
-"""Duration of an event loop iteration above which the node counts as busy with work other than
-clients' requests, such as replication."""
+"""If an event loop iteration takes more seconds than this, the node is assumed to be busy with
+background work, such as replication."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
-"""How long a request may wait in the queue before it is refused, in multiples of the setting
-`queue_wait_s`: 4 during a short burst, 0.2 under lasting overload, and 10 even if the queue is
-short."""
+"""Multipliers of the setting `queue_wait_s` that decide when a queued request is refused.
+
+- `BURST_FACTOR`: the wait allowed during a short burst of traffic.
+- `OVERLOAD_FACTOR`: the wait allowed under sustained overload.
+- `WAIT_MAX_FACTOR`: the longest wait ever allowed, even in a short queue.
+"""
 SHORT_QUEUE = 8
-"""A client's queue of up to this many requests never counts as overload, however slow the node
-is."""
+"""A client must have more than this many requests queued before it is considered to be overloading
+the node."""
 JOBS_MAX = 8
-"""Maximum number of a client's long-running requests of one kind, such as reads. While this many
-wait for their next time slice or run in threads, the client's new requests of that kind must
-wait."""
+"""How many long-running requests of one kind (such as reads) a client may have in progress. Its
+further requests of that kind wait in the queue."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
-"""When a client's requests are refused faster than these rates, it is told to wait longer before it
-retries, because refusing takes time too."""
+"""Target rates for rejecting one client's requests during overload, in requests and in body bytes
+per second. Rejecting costs CPU time too, so a client that exceeds these rates gets a longer
+`Retry-After`."""
 REJECTED_SHARE = 0.1
-"""A client's `Retry-After` delay grows when its requests are refused too often. For a very busy
-client, "too often" means this share of its accepted requests per second, if that is more than
-`REJECTIONS_PER_S`."""
+"""The tolerated ratio of a client's rejected requests to its accepted requests during overload. A
+client that exceeds both this ratio and `REJECTIONS_PER_S` gets a longer `Retry-After`."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """Estimated memory of a request in progress, excluding its body."""
@@ -62,11 +66,15 @@ BUFFERED_BYTES_MAX = 256 * KIB
 queued."""
 IDLE_FLOWS_MAX = 1024
 PEAK_FACTOR, PEAK_BYTES_MAX, SETTLE_S = 16, 144 * MIB, 1.5
-"""Storing a large request may take `PEAK_FACTOR` times its size in memory, up to `PEAK_BYTES_MAX`.
-While less than that is free, large requests start `SETTLE_S` apart."""
+"""Constants that keep a burst of large requests from exhausting the node's memory.
+
+A request is assumed to need `PEAK_FACTOR` times its size in memory, up to `PEAK_BYTES_MAX`. If less
+than that is free, the request waits until `SETTLE_S` seconds after the previous large request
+started.
+"""
 FREE_BYTES_MIN = 40 * MIB
-"""Free memory at which a request with a large body may start. With less, the request waits unless
-its estimated peak memory fits. The value is enough for two copies of the largest window."""
+"""A request with a very large body waits until the process has at least this much free memory. The
+value is enough for two copies of the largest window."""
 
 
 class Lane(IntEnum):
@@ -82,8 +90,8 @@ class Lane(IntEnum):
 
 
 FlowId = tuple[str, Lane]
-"""Identifies a request queue by its client (an API key's id, or else an address) and kind of
-request."""
+"""The key of a request queue: (client, kind of request). The client is identified by the id of its
+API key, or by its network address if it has no key."""
 
 
 @dataclass(slots=True, eq=False)
@@ -93,87 +101,93 @@ class Flow:
     new: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
     """Requests that wait to start, oldest first."""
     paused: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
-    """Requests that have started and are waiting for their next time slice."""
+    """Long-running requests that have paused to let others run, and are waiting to resume."""
     prefers_new: bool = False
     spent_s: float = 0.0
-    """Event loop time that this client's requests of one kind have used. The client with the lowest
-    value runs next (the virtual time of fair queueing)."""
+    """Seconds of event loop time charged to the requests of this queue. The queue with the lowest
+    value is served next. Fair queueing calls this virtual time."""
     tickets: int = 0
     """Number of requests that are waiting or in progress."""
     thread_jobs: int = 0
     held_bytes: int = 0
     unsent_bytes: int = 0
-    """The part of `held_bytes` that is taken by unsent responses."""
+    """Size of the responses that are buffered in memory because the client has not read them yet.
+    It is included in `held_bytes`."""
     waiting_streams: int = 0
-    """Number of streams that are waiting for memory to read their next messages or to send a
-    file."""
+    """Number of this client's event streams that are paused until memory becomes free."""
     late_since_s: float = 0.0
     """When this client's requests began to wait too long in the queue, in monotonic seconds."""
     starts: int = 0
-    """Number of this client's requests that have started since its queue became too long. It gives
-    the rate at which the client is served during overload."""
+    """Number of this client's requests that have started since the client began to overload the
+    node. It is used to calculate `Retry-After` for the requests that are refused."""
     late_at_s: float = -math.inf
-    """The last time at which one of this client's requests had waited too long in the queue."""
+    """When one of this client's requests was last found to have been queued for too long, in
+    monotonic seconds."""
     is_overloaded: bool = False
-    """Whether the queue has been too long for more than a short burst. A queue that is empty for a
-    moment does not reset this."""
+    """Whether this client is persistently sending requests faster than the node serves them. A
+    short burst does not set this flag, and a briefly empty queue does not clear it."""
     return_at_s: float = 0.0
-    """The time by which the client is expected to have retried all its refused requests."""
+    """The monotonic time by which the client should have retried all its refused requests. Each
+    refusal moves it later, so that the `Retry-After` values spread the retries out."""
 
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """Tracks a request's place in the queue and the memory charged to it, from its arrival to its
-    end."""
+    """The scheduler's bookkeeping for one request: which queue it belongs to, when it arrived and
+    how much memory it uses."""
 
     flow: Flow
     body_bytes: int
     arrived_s: float
     is_new: bool
-    """Whether the request has not started yet, and so may still be refused."""
+    """True until the request first runs. Only such requests can be refused for waiting too long."""
     held_bytes: int = 0
     is_reservation: bool = False
-    """Whether this ticket only reserves memory for a large read of stored data. `body_bytes` is
-    then the size of the reservation, not of a request body."""
+    """True if this queue entry is not an incoming request, but a wait for enough memory to read a
+    large piece of stored data. `body_bytes` is then the amount of memory needed."""
 
 
 class FairQueue:
-    """Shares the event loop's time and the memory for requests fairly among clients.
+    """Shares a node's CPU time and memory fairly among the requests of its clients.
 
-    For each request, the caller must:
+    This class only makes decisions. The caller suspends and wakes each request as follows:
 
-    1. Call `arrive`, and then `try_run` or `try_overtake`.
-    2. If both fail, call `wait`, and then `try_run` whenever `next_turn` returns the request.
-    3. Ask in the same way before each later time slice, but without `try_overtake`.
-    4. Call `leave`.
+    1. Register the request with `arrive`.
+    2. Ask whether it may start with `try_run`, and failing that with `try_overtake`.
+    3. If it may not, queue it with `wait`. Retry `try_run` whenever `next_turn` returns it.
+    4. During long work, call `try_run` regularly, and go back to step 3 if it returns False.
+    5. Call `leave` when the request ends.
 
-    The caller also calls `next_turn` once in each event loop iteration while `is_busy`, and from
-    time to time while requests wait. Times are monotonic seconds.
+    While `is_busy` is true, call `next_turn` once per event loop iteration. Otherwise, call it
+    periodically as long as requests are queued. Times are monotonic seconds.
     """
 
     def __init__(self, limits: AdmissionLimits) -> None:
         self.held_bytes = 0
-        """Memory of requests in progress and of unsent responses."""
+        """Estimated total memory used by running requests and by responses that clients have not
+        read yet."""
         self.waiting = 0
         """Number of requests that wait to start."""
         self.is_busy = False
         """Whether a request has run in this event loop iteration, or is ready to run in the
         next."""
         self.large_bytes = limits.in_flight_bytes_max // 4
-        """Size above which a request starts only while other requests hold almost no memory."""
+        """A request larger than this many bytes could crowd out all others, so it waits until the
+        running requests use little memory."""
         self.free_bytes: Callable[[], float] = lambda: math.inf
-        """Measures the memory that the process has left."""
+        """A function that returns how many more bytes of memory the process may use."""
         self._large_at_s: float | None = None
-        """When the last large request started; None if that was more than `SETTLE_S` ago."""
+        """When a request with a large body last started, so that such requests can be spaced out
+        when memory is low. It is reset to None after `SETTLE_S` seconds."""
         self._limits = limits
         self._flows: dict[FlowId, Flow] = {}
         self._flows_max = IDLE_FLOWS_MAX
         self._backlogged: dict[Flow, None] = {}
         self._buffered_bytes = 0
         self._floor_s = 0.0
-        """Lower bound for the event loop time that each client is considered to have used
-        (`spent_s`). Without it, a client that was idle for long would then take precedence over all
-        others for long."""
+        """The minimum number of seconds of event loop time that every client is treated as having
+        used. Clients that have used less are served first, so without this minimum a client could
+        save up priority by staying idle."""
         self._is_contended = False
         """Whether queued requests are ready to run, so that new arrivals must queue too."""
         self._running: Ticket | None = None
@@ -183,35 +197,42 @@ class FairQueue:
         self._runs = 0
         """Number of requests that ran in this event loop iteration."""
         self._calls = 2
-        """Number of queued requests to wake at once: a few more than fitted into the last time
-        slice."""
+        """How many queued requests to wake in the next event loop iteration. It is kept slightly
+        above the number that recently had time to run in one iteration."""
         self._rest_turns = 0
         self._light: Ticket | None = None
-        """The newest request in progress that went ahead of others because its client has little
-        load."""
+        """The most recent request from a quiet client that was served ahead of busy clients, or
+        None once it has ended. Busy clients are slowed down while it is in progress."""
         self._turn_ended_s = math.inf
-        """When the last event loop iteration ended; infinite if no request was waiting."""
+        """When the previous event loop iteration ended, for measuring how long iterations take. It
+        is infinity if no request was queued at that time."""
         self._turn_s = 0.0
-        """Duration of the last event loop iteration; 0 if no request was waiting when it began."""
+        """How many seconds the previous event loop iteration took. This is measured only while
+        requests are queued, and is 0 otherwise."""
         self._overtakers = 0
         """Number of requests that have skipped the queue in this event loop iteration."""
 
     def flow(self, id: FlowId) -> Flow:
-        """Return the queues of a client and kind of request, creating them if needed. They may be
-        discarded while they hold no requests and no memory."""
+        """Return the queue for one client and kind of request, creating it if needed. Do not keep
+        the result for later, because idle queues may be discarded."""
         return self._flows.get(id) or self._add_flow(id)
 
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
-        """Register an arriving request, and return the ticket with which it asks to run. Pass
-        `is_new=False` for work that has already begun, which reserves no memory and is never
-        refused."""
+        """Register an incoming request, and return the `Ticket` that identifies it to the other
+        methods.
+
+        Pass `is_new=False` to schedule work that has already begun. Such work reserves no memory
+        and is never refused.
+        """
         flow = self.flow(id)
         flow.tickets += 1
         return Ticket(flow, body_bytes, now_s, is_new)
 
     def try_run(self, ticket: Ticket, now_s: float, is_called: bool = False) -> bool:
-        """Start or resume a request if it may run now, and return whether it may. Pass `is_called`
-        if `next_turn` has chosen the request."""
+        """Return whether a request may run now, and if so, mark it as running.
+
+        Pass `is_called=True` for a queued request that `next_turn` has just selected to be woken.
+        """
         flow, running = ticket.flow, self._running
         if running is not None and now_s >= self._slice_ends_s:
             return False
@@ -233,8 +254,11 @@ class FairQueue:
         return True
 
     def try_overtake(self, ticket: Ticket, now_s: float) -> bool:
-        """Let a small new request skip the queue if the event loop is slow and the client has no
-        other request of this kind. Returns whether the request may start."""
+        """Try to start a small request without queueing it, and return whether that is allowed.
+
+        This keeps quiet clients responsive while the event loop is slow. It applies only if the
+        client has no other request of the same kind.
+        """
         flow, is_overdue = ticket.flow, now_s - self._slice_ends_s > LONG_TURN_S
         is_long = self._turn_s > LONG_TURN_S or (self._running is not None and is_overdue)
         is_small = ticket.is_new and ticket.body_bytes <= REQUEST_BYTES
@@ -249,8 +273,8 @@ class FairQueue:
         return True
 
     def wait(self, ticket: Ticket) -> bool:
-        """Queue a request that could not run. Returns False if the queues are full and it is
-        refused."""
+        """Put a request that cannot run yet in its client's queue. Returns False if there is no
+        room, in which case the caller must refuse the request."""
         flow = ticket.flow
         if not ticket.is_new:
             flow.paused[ticket] = None
@@ -268,7 +292,7 @@ class FairQueue:
         return True
 
     def withdraw(self, ticket: Ticket) -> None:
-        """Take a request out of the queue, if it waits."""
+        """Remove a request from its client's queue. Does nothing if the request is not queued."""
         flow = ticket.flow
         flow.paused.pop(ticket, None)
         if ticket in flow.new:
@@ -281,7 +305,8 @@ class FairQueue:
             self._backlogged.pop(flow, None)
 
     def leave(self, ticket: Ticket) -> None:
-        """Release the memory of a request that has ended or was refused. It must not be queued."""
+        """Release the memory reserved for a request that has ended or was refused. If the request
+        is still queued, call `withdraw` first."""
         if ticket is self._light:
             self._light = None
         ticket.flow.tickets -= 1
@@ -294,35 +319,41 @@ class FairQueue:
         self.held_bytes += size
 
     def may_grow(self, ticket: Ticket, size: int) -> bool:
-        """Whether a running request may take `size` more bytes of memory. So that no client
-        starves, this is always true if the client's requests of this kind hold no extra memory
-        yet."""
+        """Return whether a running request can use `size` more bytes without exceeding its client's
+        fair share of memory."""
         flow, free = ticket.flow, self._limits.in_flight_bytes_max - self.held_bytes
+        # A flow that holds only the fixed overhead of its requests may always grow, so that no
+        # client starves.
         return flow.held_bytes <= flow.tickets * REQUEST_BYTES or flow.held_bytes + 2 * size <= free
 
     def is_too_much(self, ticket: Ticket) -> bool:
-        """Whether a running request must be refused after all, because its body has turned out to
-        be large and, together with other requests, exceeds the node's memory limit."""
+        """Return whether a running request must be aborted to stay within the node's memory limit
+        for requests. This can happen when its body turns out to be larger than expected."""
         bytes_max, own = self._limits.in_flight_bytes_max, ticket.held_bytes
+        # Aborting a small request frees little, and one that is almost alone would fare no better
+        # on a retry.
         return self.held_bytes > bytes_max and min(own, self.held_bytes - own) > bytes_max // 8
 
     def add_unsent(self, flow: Flow, size: int) -> None:
-        """Add `size` to the response bytes that a client has not read yet. Pass a negative size
-        once it has read them."""
+        """Account for the memory of responses that a client has not read yet. Pass a positive
+        `size` when bytes are buffered, and a negative one when they have been sent."""
         flow.unsent_bytes += size
         flow.held_bytes += size
         self.held_bytes += size
 
     def lacks_memory(self) -> bool:
-        """Whether a request waits because others hold too much memory."""
+        """Return whether any queued request is blocked by a shortage of memory."""
         return any(
             not self._may_continue(flow) or (flow.new and not self._fits(next(iter(flow.new))))
             for flow in self._backlogged
         )
 
     def next_turn(self, now_s: float) -> tuple[list[Ticket], list[Ticket]]:
-        """Finish an event loop iteration. Returns the requests to wake in the next one, in order,
-        and the requests to refuse."""
+        """Decide what happens to the queued requests at the end of an event loop iteration.
+
+        Returns two lists: the requests to wake next, in order, and the requests to refuse because
+        they have waited too long.
+        """
         if self._running is not None:
             self._end_slice(now_s)
         if self._large_at_s is not None and now_s - self._large_at_s > SETTLE_S:
@@ -348,8 +379,9 @@ class FairQueue:
         return called, refused
 
     def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
-        """Return the `Retry-After` seconds for a refused request. A large body makes the delay
-        longer, because the node still has to read it."""
+        """Return the `Retry-After` value, in seconds, for a request refused because of overload.
+        Large requests get a longer delay, because even a refused body has to be read from the
+        socket."""
         flow, sent_bytes = ticket.flow, 0 if ticket.is_reservation else ticket.body_bytes
         starts_per_s = flow.starts / max(1, now_s - flow.late_since_s)
         rejections_per_s = max(REJECTIONS_PER_S, REJECTED_SHARE * starts_per_s)
@@ -371,8 +403,8 @@ class FairQueue:
         return flow
 
     def _is_light(self, flow: Flow) -> bool:
-        """Whether a client has used no more than its fair share of the event loop's time. On a busy
-        node, a client with just one waiting request also qualifies."""
+        """Return whether a client has used no more than its fair share of event loop time. Such a
+        client is still served while busier clients are paused."""
         # The last request of an iteration is charged for the rest of that iteration. On a busy node
         # that is mostly unrelated work, so `spent_s` overstates what the client has used.
         is_lone = self._turn_s > BUSY_TURN_S and flow.tickets == 1 and bool(flow.new)
@@ -383,15 +415,14 @@ class FairQueue:
         return len(flow.paused) + flow.thread_jobs < JOBS_MAX and self._fits(ticket)
 
     def _fits(self, ticket: Ticket) -> bool:
-        """Whether there is enough memory to start a request.
+        """Return whether there is enough memory to start a request.
 
-        A client may hold only as much memory as it leaves free, so other clients always find room
-        (Choudhury and Hahne: Dynamic Queue Length Thresholds, 1998). A client's large requests run
-        one at a time, unless together they take at most an eighth of the memory limit. On an idle
-        node, that limit admits a body of any size.
+        A client may use only as much memory as it leaves free, so other clients always find room
+        (Choudhury and Hahne: Dynamic Queue Length Thresholds, 1998).
         """
         bytes_max = self._limits.in_flight_bytes_max
         whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8
+        # The size is capped so that an idle node admits a body of any size.
         size = min(whole, self.large_bytes)
         if whole > size and self.held_bytes > max(eighth, bytes_max - eighth - whole):
             return False  # A large file would leave no room for small requests.
@@ -399,6 +430,8 @@ class FairQueue:
         if ticket.body_bytes > BUFFERED_BYTES_MAX:
             most = FREE_BYTES_MIN if self._large_at_s is None else PEAK_BYTES_MAX
             needed = min(PEAK_FACTOR * size, most)
+            # A client's large requests run one at a time, unless together they take at most an
+            # eighth of the limit.
             if (held and held + whole > eighth) or self.free_bytes() < needed:
                 return False  # On its way to the log, a body is in memory several times.
         return held + size <= bytes_max - self.held_bytes - size
@@ -455,9 +488,10 @@ class FairQueue:
             yield ticket
 
     def _ready(self, flow: Flow) -> Iterator[Ticket]:
-        """Return a client's requests that may run. New and paused requests take turns at going
-        first, so that long work and short requests both advance."""
+        """Return the requests in a client's queue that are allowed to run now, in the order in
+        which to wake them."""
         new = flow.new if flow.new and self._may_start(next(iter(flow.new))) else ()
         paused = flow.paused if self._may_continue(flow) else ()
+        # Alternate between new and paused requests, so that both short and long work advance.
         flow.prefers_new = not flow.prefers_new
         return chain(new, paused) if flow.prefers_new else chain(paused, new)

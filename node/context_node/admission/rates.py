@@ -1,11 +1,11 @@
-"""Enforces the rate limits of API keys across the cluster, and counts their requests. It does no
-I/O.
+"""Enforces the rate limits of API keys across the cluster, and counts their requests.
 
-Each node has a token bucket with the key's full rate, and also deducts the requests that the other
-nodes report. So no request waits for another node, and it does not matter which nodes a client
-uses. If the nodes admit too many requests before the reports arrive, the buckets go negative and
-later requests are refused for longer. A bucket is stored as the time at which it is full again (the
-generic cell rate algorithm, ITU-T I.371).
+Each node keeps a token bucket for each key, which refills at the key's full rate. Nodes tell each
+other in the background how many requests they have accepted, and deduct those too. A request
+therefore never waits for another node. If the nodes together accept too many requests, the buckets
+go negative and take longer to refill.
+
+This module does no I/O.
 """
 
 import math
@@ -17,8 +17,8 @@ import msgspec
 from context_node.state.api.errors import RateLimited
 
 BURST_S = 2.0
-"""An idle API key may send this many seconds' worth of requests at once, and at least one
-request."""
+"""The burst that a rate limit allows, in seconds' worth of requests. For example, an idle API key
+limited to 10 requests per second may send 20 at once. A burst is always at least one request."""
 
 
 class KeyCounts(msgspec.Struct, array_like=True):
@@ -33,8 +33,8 @@ class KeyReport(msgspec.Struct, array_like=True):
     """An API key's usage on one node since that node last reported it to the others."""
 
     spent_s: float = 0.0
-    """How much of its rate limit the API key has used, in seconds. For example, 5 requests at a
-    limit of 10 per second are 0.5."""
+    """The number of requests accepted for the API key, divided by its rate limit. For example, 5
+    requests at a limit of 10 per second use up 0.5 seconds of its allowance."""
     rate_limited: int = 0
     storage_limited: int = 0
 
@@ -48,6 +48,8 @@ class KeyRates:
         self.reported: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
         """For each API key, how many of its requests other nodes have refused, according to their
         reports since this node started."""
+        # A bucket is stored as the time at which it is full again (the generic cell rate algorithm,
+        # ITU-T I.371).
         self._full_at_s: dict[str, float] = {}
         self._unsent: dict[str, KeyReport] = {}
         self._listener: Callable[[], None] = lambda: None
@@ -78,8 +80,8 @@ class KeyRates:
         self._report(key_id).storage_limited += 1
 
     def on_unsent(self, listener: Callable[[], None]) -> None:
-        """Set a callback for when API keys have new usage that the other nodes must be told about.
-        It is called at most once between two calls of `take_reports`."""
+        """Set a callback that is called when this node has new API key usage to report to the other
+        nodes. It is not called again until that usage has been collected with `take_reports`."""
         self._listener = listener
 
     def take_reports(self) -> dict[str, KeyReport]:
@@ -88,7 +90,8 @@ class KeyRates:
         return reports
 
     def receive(self, reports: Mapping[str, KeyReport], now_s: float) -> None:
-        """Charge the usage that another node has reported to this node's token buckets."""
+        """Count the requests that another node has reported against each API key's rate limit on
+        this node. This is what makes the limits apply to the whole cluster."""
         for key_id, report in reports.items():
             full_at_s = max(self._full_at_s.get(key_id, now_s), now_s)
             self._full_at_s[key_id] = full_at_s + report.spent_s

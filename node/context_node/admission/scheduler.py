@@ -1,7 +1,10 @@
-"""Runs the `FairQueue` on the event loop. Requests wait here before they start and between their
-time slices. The current request is kept in a context variable, so no function has to pass it on.
+"""Suspends and wakes the asyncio tasks of requests, so that clients share the node fairly.
 
-Invariant: a request that has started is refused only by `grow_body` and `reserve_memory`.
+A request waits here before it starts, and again whenever it pauses during long work. `FairQueue`
+decides the order. The current request is kept in a `ContextVar`, so it does not have to be passed
+from function to function.
+
+Once a request has started, only `grow_body` and `reserve_memory` can still refuse it.
 """
 
 import asyncio
@@ -19,41 +22,48 @@ from context_node.base.config.settings import MIB, AdmissionLimits
 from context_node.state.api.errors import Overloaded
 
 POLL_S = 0.05
-"""How often to check whether requests have waited too long for memory or threads."""
+"""How often, in seconds, to check on requests that are waiting for free memory or a free thread."""
 THREADS_PER_FLOW_MAX = 2
 LARGE_WORK_BYTES = MIB
 """A request must reserve memory before it reads at least this much stored data."""
 COPIES = 4
-"""Number of copies of stored data that a read has in memory: as rows, as objects, and encoded."""
+"""Multiplier for estimating the memory needed to read stored data. The data is in memory several
+times at once: as database rows, as Python objects and in encoded form."""
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
 
 Caller = tuple[FlowId, bool, int | None]
-"""What a node sends along when it forwards a request, so that the other node can apply the client's
-limits: (the client and kind of request, whether the call may be refused for overload, bytes left
-under the client's storage limit)."""
+"""Information sent with a request that is forwarded to another node, so that the client's limits
+apply there too.
+
+1. The client's identity and the kind of request.
+2. Whether the receiving node may refuse the request if it is overloaded.
+3. The bytes left under the client's storage limit, or None if it has no limit.
+"""
 
 
 class Admission:
-    """The admission control of one node, for its own clients and for calls of other nodes."""
+    """Protects a node from overload by queueing or refusing requests. This covers requests from
+    clients and requests forwarded by other nodes."""
 
     def __init__(
         self, limits: AdmissionLimits | None = None, clock: Callable[[], float] = time.perf_counter
     ) -> None:
-        """Create a node's admission control. `clock` returns monotonic seconds, and must be finer
-        than the event loop's clock, because a time slice is only a millisecond long."""
+        """Set up a node's overload protection. `clock` must return monotonic seconds with a
+        resolution well below a millisecond, because it is used to time individual requests."""
         self.queue = FairQueue(limits or AdmissionLimits())
         self.rates = KeyRates()
         self.refused = 0
-        """Number of refused requests since the start."""
+        """Number of requests refused because of overload since the node started."""
         self.clock = clock
         self._waiters: dict[Ticket, asyncio.Future[bool]] = {}
-        """A future for each queued request: True when it may try to run, False when it is
-        refused."""
+        """The future that each queued request is waiting on. Its result is True if the request may
+        try to run, or False if the request has been refused."""
         self._siblings: dict[Ticket, asyncio.Event] = {}
-        """When a request has several concurrent tasks, only the first waits in the queue for a time
-        slice. The other tasks wait for the request's event in this map."""
+        """A request may run several asyncio tasks, but it has only one place in the scheduler's
+        queue. While one task waits in the queue, the others wait on the request's event in this
+        dict."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
@@ -64,10 +74,15 @@ class Admission:
     async def admit(
         self, flow: FlowId, body_bytes: int = 0, is_new: bool = True, is_reservation: bool = False
     ) -> "Admitted":
-        """Wait until a request may start. Use the result in a `with` block around its work.
+        """Wait until the node has capacity for a request, or raise `Overloaded`. Returns a context
+        manager inside which the request must be handled.
 
-        Raises `Overloaded`. With `is_new=False`, the request only waits for a time slice: it
-        reserves no memory and is never refused.
+        Args:
+            flow: The client's identity and the kind of request.
+            body_bytes: The memory to reserve for the request's body.
+            is_new: False for work that has already begun. Such work reserves no memory and is
+                never refused.
+            is_reservation: True if `body_bytes` is memory for reading stored data instead.
         """
         now_s = self.clock()
         ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
@@ -83,8 +98,8 @@ class Admission:
         return Admitted(self, flow, ticket)
 
     async def admit_call(self, caller: Caller) -> "Admitted":
-        """Wait until a request that another node has forwarded may start. The memory of its body is
-        charged on the forwarding node, not here."""
+        """Wait until this node has capacity for a request that another node has forwarded. No
+        memory is reserved for the body, because the forwarding node already accounts for it."""
         (client, lane), is_new, room = caller
         # Forwarded requests have separate queues. Otherwise two nodes could fill a client's share
         # of memory with requests that wait for each other.
@@ -93,9 +108,10 @@ class Admission:
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
-        """Wait until a request that has already started gets its next time slice on the event loop.
-        Concurrent tasks of the same request share that slice."""
+        """Wait until the scheduler allows a request that has already started to continue
+        running."""
         while not self.queue.try_run(ticket, self.clock()):
+            # Concurrent tasks of one request share its place in the queue, and its time slice.
             if ticket not in self._waiters:
                 return await self._wait(ticket)
             await self._siblings.setdefault(ticket, asyncio.Event()).wait()
@@ -103,7 +119,8 @@ class Admission:
 
     @asynccontextmanager
     async def thread_job(self, id: FlowId, flow: Flow) -> AsyncIterator[None]:
-        """Wait until the client may use another thread, and hold that slot until the block ends."""
+        """A context manager that limits how many worker threads a client uses at once. Entering it
+        waits until the client is below the limit."""
         threads = self._threads.setdefault(id, asyncio.Semaphore(THREADS_PER_FLOW_MAX))
         flow.thread_jobs += 1
         try:
@@ -118,8 +135,8 @@ class Admission:
         self._released()
 
     def add_unsent(self, flow: Flow, size: int) -> None:
-        """Add `size` to the response bytes that a client has not read yet, or subtract it if
-        negative."""
+        """Account for the memory of responses that a client has not read yet. Pass a positive
+        `size` when bytes are buffered, and a negative one when they have been sent."""
         self.queue.add_unsent(flow, size)
         self._released()
 
@@ -179,18 +196,24 @@ class Admission:
 
 @dataclass(slots=True, eq=False)
 class Admitted:
-    """A request that was allowed to start. Inside its `with` block it is the current request, which
-    functions such as `next_slice` act on."""
+    """A context manager for a request that the scheduler has allowed to start.
+
+    Inside the `with` block, this module's functions treat it as the current request. Leaving the
+    block releases the memory reserved for the request.
+    """
 
     admission: Admission
     flow: FlowId
     ticket: Ticket
     may_be_refused: bool = True
-    """Whether another node may still refuse this request because of overload."""
+    """Whether an overloaded node may refuse this request if it is forwarded there. This becomes
+    False after the first call to another node, since that call may have written data."""
     has_ended: bool = False
-    """Whether the request is over. Tasks that it created may outlive it and still refer to it."""
+    """Whether the request has finished. Background tasks that outlive the request are then no
+    longer scheduled as part of it."""
     room_bytes: int | None = None
-    """Bytes that the request may add under its API key's storage limit; None without a limit."""
+    """How many more bytes this request may store before its API key's storage limit is reached, or
+    None if there is no limit."""
     reservation: Ticket | None = None
     """Tracks the extra memory that this request has reserved for a large read; None if it has
     reserved none."""
@@ -199,8 +222,8 @@ class Admitted:
 
     @property
     def body_bytes(self) -> int:
-        """Size of the request's body. It is the size that the client announced, until `hold_body`
-        sets the real, decompressed size."""
+        """The bytes of memory currently reserved for the request's body. This starts as the size
+        that the client declared, and is corrected once the body has been read and decompressed."""
         return self.ticket.held_bytes - REQUEST_BYTES
 
     def __enter__(self) -> "Admitted":
@@ -222,8 +245,11 @@ _CURRENT: ContextVar[Admitted | None] = ContextVar("request", default=None)
 
 
 async def next_slice() -> None:
-    """Let other requests run if the current request has used up its time slice. Call this about
-    every millisecond during long work. Outside a request, it yields to the event loop once."""
+    """Pause to let other requests run, if the current request has had its share of CPU time.
+
+    Call this about every millisecond during long work. Outside a request, it is the same as
+    `asyncio.sleep(0)`.
+    """
     if (request := _current()) is None:
         await asyncio.sleep(0)
     else:
@@ -240,14 +266,19 @@ async def in_slices(results: Iterable[Result]) -> list[Result]:
 
 
 async def take_turn() -> None:
-    """Wait for the current request's next time slice. Call this after a wait that may wake many
-    requests at once. Outside a request it does nothing."""
+    """Wait until the scheduler allows the current request to continue. Does nothing outside a
+    request.
+
+    Call this after awaiting an event that may wake many requests, so that they do not all run at
+    once and block the event loop.
+    """
     if (request := _current()) is not None:
         await request.admission.resume(request.ticket)
 
 
 async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:
-    """Run `work` in a thread, within the current client's limit on threads."""
+    """Run `work` in a worker thread and return its result. If the current request's client is
+    already using all the threads that it is allowed, wait for one to finish first."""
     async with thread_job():
         return await asyncio.to_thread(work, *args, **kwargs)
 
@@ -259,19 +290,20 @@ async def in_thread_if(is_slow: bool, work: Callable[[], Result]) -> Result:
 
 
 def thread_job() -> AbstractAsyncContextManager[None]:
-    """Return a context manager to hold around work in a thread. It keeps a client from taking all
-    threads, and from starting requests faster than its threads finish them."""
+    """Return an async context manager to wrap around work that the current request runs in a
+    thread. It limits the threads that each client uses, so that one client cannot occupy the whole
+    pool."""
     if (request := _current()) is None:
         return nullcontext()
     return request.admission.thread_job(request.flow, request.ticket.flow)
 
 
 async def reserve_memory(size: int) -> None:
-    """Reserve memory before the current request reads about `size` bytes of stored data. A large
-    read waits until the memory is free, and holds it until the request ends. It waits in a separate
-    queue, so the client's small requests are not blocked.
+    """Reserve memory for the current request to read about `size` bytes of stored data.
 
-    Only the first reservation of a request counts. Raises `Overloaded`.
+    Waits until enough memory is free, and raises `Overloaded` if that takes too long. The memory
+    stays reserved until the request ends. Does nothing if the read is small or the request already
+    has a reservation.
     """
     if size < LARGE_WORK_BYTES or (request := _current()) is None or request.reservation:
         return
@@ -282,6 +314,7 @@ async def reserve_memory(size: int) -> None:
     request.reserving = request.reserving or asyncio.Lock()
     async with request.reserving:  # Tasks of one request must not wait for each other's memory.
         if request.reservation is None:
+            # Wait in a separate queue, so that the client's small requests are not blocked.
             admitted = await admission.admit(
                 (f"memory of {client}", lane), size, is_reservation=True
             )
@@ -292,15 +325,18 @@ async def reserve_memory(size: int) -> None:
 
 
 def hold_body(size: int) -> None:
-    """Set the memory charged for the current request's body, once its decompressed size is
-    known."""
+    """Tell the scheduler that the current request's body takes `size` bytes of memory. This
+    replaces the earlier estimate, for example after the body has been decompressed."""
     if (request := _current()) is not None:
         request.admission.queue.hold(request.ticket, size - request.body_bytes)
 
 
 async def wait_to_hold(size: int) -> None:
-    """Wait until the current request may hold `size` bytes of memory, and charge them. Use this
-    once a response has begun and it is too late to refuse the request."""
+    """Wait until the current request can have `size` bytes of memory, and set its reservation to
+    that amount.
+
+    This never raises `Overloaded`, so it is safe to use after the response has started.
+    """
     hold_body(0)
     while size and (request := _current()):
         if request.admission.queue.may_grow(request.ticket, size):
@@ -309,8 +345,9 @@ async def wait_to_hold(size: int) -> None:
 
 
 def grow_body(size: int) -> None:
-    """Charge the current request for a body whose size was not announced. Raises `Overloaded` if
-    the body is large and the node has no memory for it."""
+    """Increase the memory reserved for the current request's body to `size` bytes. Use this for a
+    body whose size was not known in advance. Raises `Overloaded` if the node cannot spare that much
+    memory."""
     hold_body(size)
     if (request := _current()) is not None and request.admission.queue.is_too_much(request.ticket):
         request.admission.refused += 1
@@ -321,14 +358,16 @@ def grow_body(size: int) -> None:
 
 
 def next_caller() -> Caller | None:
-    """Return the client's identity and limits, to send along when the current request calls another
-    node; None outside a request.
+    """Return the identity and limits of the current request's client, to be sent with a call to
+    another node. Returns None outside a request.
 
-    Only a request's first call is marked as one that an overloaded node may refuse. A refusal tells
-    the client that nothing was written, which may be untrue after an earlier call.
+    Call this once for each remote call, because only the first result permits the other node to
+    refuse the call for overload.
     """
     if (request := _current()) is None:
         return None
+    # A refusal tells the client that nothing was written, which may be untrue after an earlier
+    # call.
     may_be_refused, request.may_be_refused = request.may_be_refused, False
     return request.flow, may_be_refused, request.room_bytes
 
@@ -344,8 +383,8 @@ async def gather_all(calls: Iterable[Awaitable[Result]]) -> list[Result]:
 
 
 def room_bytes() -> int | None:
-    """Return the bytes that the current request may add under its storage limit; None without a
-    limit."""
+    """Return how many more bytes the current request may store before its API key's storage limit
+    is reached, or None if there is no limit."""
     return None if (request := _current()) is None else request.room_bytes
 
 

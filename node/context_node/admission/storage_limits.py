@@ -1,12 +1,14 @@
-"""Enforces the storage limits of API keys, by telling each write how many bytes it may add.
+"""Enforces the limit on how many bytes an API key may store.
 
-A key's contexts share an id prefix and are spread over all shards. A node measures their total
-size, and then adds the writes that it admits. It does not see other nodes' writes, so it measures
-again soon. The shard's leader makes the final check (`Replica.propose`), because only the leader
-knows how much a write adds and whether it is a retry.
+A key's contexts share an id prefix and are spread over all shards. Each node measures their total
+size regularly, and estimates it between measurements by adding the writes that it has accepted
+itself.
 
-Invariant: a body is refused only by a measurement that began after the write arrived. So a purge
-frees its space at once, on every node.
+The remaining space is sent with each write to the shard's leader, which makes the final check in
+`Replica.propose`. Only the leader knows how much a write adds, and whether it is just a retry.
+
+Usage is always measured again before a request body is rejected as too large. Space that was freed
+by permanently deleting contexts is therefore available immediately, on every node.
 """
 
 import asyncio
@@ -22,13 +24,15 @@ from context_node.state.api.errors import StorageLimitExceeded
 MEASURED_FOR_S = 1.0
 """How long a measurement of an API key's stored bytes stays valid."""
 UNMEASURED_SHARE = 0.01
-"""Share of a storage limit that may be written before the node measures the usage again."""
+"""After a node has accepted writes amounting to this fraction of an API key's storage limit, it
+stops relying on its estimate and measures the key's actual usage again."""
 WRITE_BYTES = 1024
-"""Estimated storage that a write takes in addition to its body."""
+"""Estimated overhead of storing one write, in bytes. It is added to the size of the request body
+when checking an API key's storage limit."""
 RECOUNTS_MAX = 20
 RECOUNT_PAUSE_S = 0.1
-"""A write may exceed a storage limit only because other writes in progress have reserved space. It
-is then checked again at this interval, up to `RECOUNTS_MAX` times."""
+"""Seconds to wait before checking a write against its storage limit again. A write is rechecked if
+it would fit but for the space that concurrent writes have reserved."""
 
 Reserve = Callable[[int], Awaitable[None]]
 """A function to call with the real size of a request's body, once that is known. It corrects the
@@ -37,15 +41,18 @@ space that the request has reserved under its API key's storage limit."""
 
 @dataclass(slots=True)
 class _Usage:
-    """This node's estimate of the bytes stored in the contexts with one id prefix."""
+    """This node's estimate of how many bytes an API key has stored, for enforcing the key's storage
+    limit. Keys that are restricted to the same context id prefix share one estimate."""
 
     measured_bytes: int = 0
     measured_at_s: float = -math.inf
-    """When this node last began to measure the stored bytes, in monotonic seconds."""
+    """When this node last started to measure an API key's storage usage, in monotonic seconds."""
     written_bytes: int = 0
-    """Estimated size of the writes that have ended since the last measurement."""
+    """Estimated bytes written through this node since it last measured the API key's actual storage
+    usage."""
     writing_bytes: int = 0
-    """Bytes reserved by the writes in progress."""
+    """Bytes of an API key's storage limit that are set aside for writes still in progress on this
+    node."""
     measuring: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def room_bytes(self, limit: int) -> int:
@@ -67,12 +74,15 @@ class StorageLimits:
     async def write(
         self, request: Admitted, prefix: str, limit: int, body_bytes: int
     ) -> AsyncIterator[Reserve]:
-        """Reserve storage for a write while the block runs. The block may raise
-        `StorageLimitExceeded`.
+        """Set aside part of an API key's storage limit while the `async with` block performs a
+        write. If the write does not fit, the block raises `StorageLimitExceeded`.
 
-        `body_bytes` is the announced size of the body. If the body comes later or is compressed,
-        pass its real size to the yielded function. Otherwise many requests could count on the same
-        free space.
+        The key may store `limit` bytes in the contexts whose ids start with `prefix`. `body_bytes`
+        is the body size that the client declared.
+
+        Yields a function that corrects the amount set aside. Call it with the real size after
+        reading and decompressing the body, so that concurrent writes do not count on the same free
+        space.
         """
         usage, reserved = self._usages[prefix], 0
 
@@ -110,9 +120,11 @@ class StorageLimits:
                 usage.written_bytes += WRITE_BYTES + request.body_bytes
 
     def expire(self, prefix: str) -> None:
-        """Make the next write measure again how many bytes the contexts with this id prefix store.
-        Call this after a write that stored more than its request body, because the running estimate
-        counts only bodies."""
+        """Invalidate the cached storage usage of the contexts whose ids start with `prefix`.
+
+        The cached value is kept up to date by adding the sizes of request bodies. Call this after a
+        write that stored more data than its body contained.
+        """
         if (usage := self._usages.get(prefix)) is not None:
             usage.measured_at_s = -math.inf
 

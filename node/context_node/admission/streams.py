@@ -1,18 +1,20 @@
-"""Limits the memory of open event streams. What a stream buffers is charged to its client, and the
-stream waits while memory is short.
+"""Limits the memory used by the event streams that send a chat's messages to clients.
+
+Each stream reports what it buffers, and this counts towards its client's share of the node's
+memory. When memory is short, a stream is paused rather than refused.
 
     memory = StreamMemory(budget, "key-1")
-    await memory.reserve(largest_read_bytes)    # before the stream reads messages
-    with await memory.turn():
-        ...                                     # it reads them
-    memory.hold(size)                           # what it has read
+    await memory.reserve(largest_read_bytes)    # wait for memory to read messages
+    with await memory.turn():                   # wait for CPU time
+        ...                                     # read the messages
+    memory.hold(size)                           # report their actual size
     async with memory.sending_file():
-        ...
-    memory.keep(size)                           # before it waits for new messages
+        ...                                     # send an attached file
+    memory.keep(size)                           # ask to cache data while idle
     memory.close()
 
-A stream is never refused here. A client may hold only as much memory as it leaves free. Sending
-files and keeping data while idle have lower limits, so that other streams can still send messages.
+A client may use only as much memory as it leaves free for others. Files and cached data have lower
+limits, so that there is room left for messages.
 """
 
 import asyncio
@@ -33,15 +35,15 @@ file, and the copies made while encoding it."""
 
 @dataclass(slots=True, eq=False)
 class StreamBudget:
-    """The memory budget that streams share. `bytes_max` must equal the memory limit of
-    `admission`."""
+    """Tracks the memory used by all the event streams of a node. Streams share one memory limit
+    with ordinary requests, so `bytes_max` must equal the setting `in_flight_bytes_max`."""
 
     admission: Admission
     bytes_max: int
     kept_bytes: int = 0
-    """Memory held by idle streams."""
+    """Total size of the data that event streams keep cached while they wait for new messages."""
     senders: Counter[Flow] = field(default_factory=Counter)
-    """For each client that is receiving files, the number of its streams that are sending one."""
+    """For each client, how many of its event streams are currently sending an attached file."""
     queues: WeakValueDictionary[tuple[Flow, str], asyncio.Lock] = field(
         default_factory=WeakValueDictionary
     )
@@ -53,17 +55,20 @@ class StreamBudget:
 
 
 class StreamMemory:
-    """Accounts for the memory of one client's stream until `close`. Sizes are in bytes."""
+    """Tracks how many bytes of memory one event stream uses, and pauses the stream when its client
+    exceeds its share. Call `close` when the stream ends."""
 
     def __init__(self, budget: StreamBudget, client: str) -> None:
         self._budget, admission = budget, budget.admission
         self._ticket = admission.queue.arrive((client, Lane.STREAMS), 0, admission.clock(), False)
         self.flow = self._ticket.flow
+        # CPU time is scheduled in a separate queue, because a flow with many unsent bytes is not
+        # allowed to run.
         self._turns = f"streams of {client}", Lane.STREAMS  # `flow` gets none while it holds much.
         self._held_bytes = self._kept_bytes = 0
 
     def hold(self, size: int) -> None:
-        """Set the memory that is charged to this stream to `size`."""
+        """Report that this stream now uses `size` bytes of memory in total."""
         budget, change = self._budget, size - self._held_bytes
         budget.kept_bytes -= self._kept_bytes
         self._held_bytes, self._kept_bytes = size, 0
@@ -72,9 +77,8 @@ class StreamMemory:
             budget.released.set()
 
     def keep(self, size: int) -> bool:
-        """Ask to keep `size` bytes of optional data while the stream is idle. Returns False if the
-        stream must drop the data, because idle streams would exceed an eighth of the budget or
-        requests are waiting for memory."""
+        """Ask to keep `size` bytes of data cached while this stream waits for new messages. Returns
+        False if memory is too scarce, in which case the caller must discard the data."""
         budget = self._budget
         self.hold(0)
         if budget.kept_bytes + size > budget.bytes_max // 8:
@@ -94,16 +98,17 @@ class StreamMemory:
         self.hold(self._held_bytes + size)
 
     async def turn(self) -> Admitted:
-        """Wait until the stream may use the event loop. Use the result in a `with` block, in which
-        all of a client's streams share that client's time."""
+        """Wait until the scheduler gives this stream CPU time. Returns a context manager inside
+        which the stream must do its work. All the streams of a client share one allowance of
+        time."""
         admitted = await self._budget.admission.admit(self._turns, is_new=False)
         admitted.may_be_refused = False
         return admitted
 
     @asynccontextmanager
     async def sending_file(self) -> AsyncIterator[None]:
-        """Wait for the memory and the event loop time to send a file, and hold them during the
-        block."""
+        """A context manager to wrap around sending an attached file over this stream. It waits
+        until the node can spare the memory and CPU time, and releases the memory on exit."""
         budget, senders = self._budget, self._budget.senders
 
         def fits() -> bool:
@@ -127,8 +132,11 @@ class StreamMemory:
         self._budget.admission.leave(self._ticket)
 
     async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:
-        """Wait until `fits` says that there is enough memory for this stream. A client's streams
-        that name the same `queue` are served in order of arrival."""
+        """Wait until `fits()` returns True, meaning that there is enough memory for this stream.
+
+        `queue` says what the memory is for: "read" or "file". A client's streams that wait for the
+        same purpose are served in order of arrival.
+        """
         budget = self._budget
         self.flow.waiting_streams += 1
         try:

@@ -16,18 +16,19 @@ overflow the float after 1,023 retries."""
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Pauses that double from `first_s` up to `max_s` seconds."""
+    """An exponential backoff schedule. The delay between retries starts at `first_s` seconds and
+    doubles each time, up to `max_s`."""
 
     first_s: float
     max_s: float
 
     def pause_s(self, retry: int, jitter: float = 1.0) -> float:
-        """Return the seconds to wait before retry number `retry`, which is 0 after the first
-        failure.
+        """Return the seconds to wait before a retry. `retry` is 0 for the first retry.
 
-        `jitter` in [0, 1] scales the pause from its half to its whole. A random one keeps callers
-        that failed together from retrying together ("equal jitter" in Marc Brooker, "Exponential
-        Backoff And Jitter", AWS Architecture Blog, 2015).
+        Pass a random number between 0 and 1 as `jitter`, so that callers that failed together do
+        not retry together. A value of 0 halves the delay, and 1 leaves it unchanged.
         """
         whole_s = min(self.first_s * 2.0 ** min(retry, _DOUBLINGS_MAX), self.max_s)
+        # "Equal jitter" in Marc Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog,
+        # 2015.
         return whole_s * (0.5 + jitter / 2)

@@ -5,8 +5,8 @@ import re
 from typing import Final
 
 DURATION_S_MAX: Final = 200 * 365 * 86_400
-"""Longer durations are capped at this value, so that neither dates nor Kubernetes' timers
-overflow."""
+"""The longest duration supported (200 years). Longer ones are reduced to this, so that date
+arithmetic and Kubernetes timers do not overflow."""
 
 DURATION_CHARS_MAX: Final = 64
 

@@ -13,11 +13,11 @@ other programs may share the machine."""
 
 
 def memory_limit(root: Path = Path("/"), *, machine_share: float = 0.0) -> int:
-    """Return the memory that this process may use, in bytes: the lowest limit of its cgroup and the
-    cgroups above it. `root` is the directory with `proc` and `sys`.
+    """Return how many bytes of memory this process may use, according to its cgroup (container)
+    limits.
 
-    Without such a limit, the result is `machine_share` of the machine's memory, but at least
-    `UNLIMITED_BYTES`.
+    If no limit is set, assume the fraction `machine_share` of physical memory, or 512 MiB if that
+    is more. `root` is the directory under which to look for `proc` and `sys`.
     """
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     limits = []
@@ -25,7 +25,7 @@ def memory_limit(root: Path = Path("/"), *, machine_share: float = 0.0) -> int:
         with suppress(OSError, ValueError):  # no such level, or "max"
             limits.append(int(path.read_text()))
     assumed = min(machine, max(UNLIMITED_BYTES, int(machine * machine_share)))
-    # Version 1 has a huge number for "no limit".
+    # Cgroup v1 reports "no limit" as a huge number.
     return min([each for each in limits if each < machine], default=assumed)
 
 

@@ -67,22 +67,22 @@ def build_app(
     ticket_keys: Callable[[], tuple[bytes, ...]] | None = None,
     now: Callable[[], float] = time.time,
 ) -> web.Application:
-    """Build the aiohttp application for a node's HTTP API, ready for `serve`.
+    """Build the aiohttp application for a node's HTTP API.
 
-    - `keyring` verifies API keys, and `open_mode` serves without keys. Exactly one is required, so
-      that a forgotten argument cannot open the node to everyone.
-    - `host` (the listening address) and `allowed_hosts` are the `Host` headers that open mode
-      accepts.
-    - `ticket_keys` returns the keys that sign the tokens with which browsers open streams. Without
-      it, such a token is valid only on this node.
-    - `admission` queues requests under load. Pass the object that also queues other nodes' calls.
-    - `registry` receives the API's metrics, and is served at `/metrics`.
-    - `tracer` records a span for each request.
-    - `admin` carries out changes to the cluster, and is None on a standalone node.
-    - `now` returns seconds since the epoch.
+    Pass either a `keyring` to verify API keys, or `open_mode=True` to turn authentication off.
+    Raises `ValueError` for both or neither, or if `open_mode` is combined with `*` in
+    `cors_origins`.
 
-    Raises `ValueError` for neither or both of `keyring` and `open_mode`, and if `cors_origins`
-    contains `*` in open mode.
+    Args:
+        admission: Queues requests under load. Requests from other nodes must use the same object.
+        registry: The Prometheus registry to add the API's metrics to and serve at `/metrics`.
+        host: The address that the node listens on.
+        allowed_hosts: Other names to accept in the `Host` header when authentication is off.
+        tracer: Records a span for each request.
+        admin: Carries out changes to the cluster. None on a standalone node.
+        ticket_keys: Returns the keys for signing browsers' short-lived access tokens. By default,
+            a random key is used, so the tokens work only on this node.
+        now: Returns the Unix time in seconds.
     """
     origins = frozenset(cors_origins)
     if open_mode == (keyring is not None):
@@ -139,7 +139,7 @@ def build_app(
 
 
 def all_routes() -> tuple[Route, ...]:
-    """Return every route, in the order of the documentation."""
+    """Return all routes of the HTTP API, in the order in which the API reference lists them."""
     return (
         *contexts.routes,
         *appends.routes,
@@ -164,10 +164,12 @@ def all_routes() -> tuple[Route, ...]:
 def _add_routes(
     router: web.UrlDispatcher, routes: Iterable[Route]
 ) -> dict[web.AbstractRoute, Route]:
-    """Register the routes, with HEAD for each GET that is not a stream. Returns the `Route` for
-    each of aiohttp's routes. If two paths match a request, the first in `routes` wins."""
+    """Register the API's routes with aiohttp's router, along with HEAD variants and the 404 and 405
+    handlers. Returns a dict from each of aiohttp's route objects to the `Route` that it was created
+    for."""
     by_path: dict[str, dict[str, Route]] = {}
-    # The router tries paths in order, so the busiest routes come first.
+    # The router tries paths in order, so the busiest routes come first. The sort is stable, so
+    # among equally busy routes that match a request, the first in `routes` wins.
     for route in sorted(routes, key=lambda route: not route.is_frequent):
         by_path.setdefault(route.path, {})[route.method] = route
         if route.method == "GET" and (route.has_ranges or not route.is_stream):
@@ -186,8 +188,8 @@ def _add_routes(
 
 
 async def _defer_continue(request: web.Request) -> None:
-    """Ignore `Expect: 100-continue` until the API key is checked. `read_body` responds to the
-    header later."""
+    """An `Expect` handler that does nothing, to stop aiohttp from sending `100 Continue`
+    automatically. We send it later, once the API key has been checked."""
 
 
 def _reject_method(allowed: tuple[str, ...]) -> Handler:

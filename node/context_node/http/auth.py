@@ -1,15 +1,16 @@
-"""Authentication and authorization of requests.
+"""Authentication and authorization of HTTP requests.
 
-Clients send an API key in the `Authorization` header or as a WebSocket subprotocol. To open a
-stream, they may send a short-lived signed token instead (see `tickets`).
+Clients send an API key in the `Authorization` header or as a WebSocket subprotocol. A browser may
+open an event stream with a short-lived signed token instead (see `tickets`). Only public routes,
+such as health checks, need no credentials. Keys are never logged, and are sent back only when a
+WebSocket handshake has to echo the subprotocol.
 
-Invariants:
-- Without a valid key, only public routes such as health checks respond.
-- A key is never logged. It is sent back only if a WebSocket handshake must echo the subprotocol.
-- A node that runs without keys (open mode) rejects unknown host names, and writes and streams from
-  web pages of other origins.
-- A tenant's access to a context or policy is decided by the name alone, without a lookup. So no
-  response reveals whether another tenant's data exists (S6 in docs/promises.md).
+A tenant may access only the contexts whose ids start with its prefix, and policies are also checked
+by name. These checks read no stored data, so a response cannot reveal whether another tenant's data
+exists (promise S6 in docs/promises.md).
+
+A node can also run without keys. It then checks the `Host` and `Origin` headers to keep malicious
+web pages out.
 """
 
 from collections.abc import Iterable, Mapping
@@ -78,10 +79,11 @@ class Hosts:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Decides whether to accept a request, based on its API key, host name and origin.
+    """Decides whether to accept a request, based on its API key and its `Host` and `Origin`
+    headers.
 
-    If `keyring` is None, authentication is off, and requests addressed to one of `hosts` have all
-    permissions. `cors_origins` may contain `*` for any origin.
+    If `keyring` is None, authentication is off, and any request with an allowed `Host` has all
+    permissions. `cors_origins` may contain `*` to allow any origin.
     """
 
     keyring: KeyRing | None
@@ -114,9 +116,9 @@ class Access:
         return identity
 
     def still_allows(self, identity: Identity, scope: Scope = Scope.READ) -> bool:
-        """Return whether a long-running request may continue: its API key is not revoked, still has
-        the permission `scope`, and has not been restricted to fewer contexts. This is cheap enough
-        to call for every chunk."""
+        """Return whether a long-running request is still authorized. This is False if its API key
+        has since been revoked, lost the permission `scope`, or been restricted to fewer contexts.
+        The check is cheap, so it can be repeated often."""
         if self.keyring is None:
             return True
         now = self.keyring.current(identity.key_id)
@@ -179,8 +181,9 @@ def require(identity: Identity, scope: Scope, what: str = "This") -> None:
 
 
 def confine(identity: Identity, route: Route, path_parameters: Mapping[str, str]) -> None:
-    """Raise `Forbidden` if a tenant's API key calls a route that is closed to tenants, or names
-    another tenant's context in the path."""
+    """Enforce tenant isolation for a request. Raises `Forbidden` if the API key belongs to a tenant
+    and the route is not available to tenants, or if the URL names a context that the tenant does
+    not own."""
     if not identity.prefix:
         return
     if route.confinement is Confinement.CLOSED:
@@ -200,11 +203,14 @@ def check_context(identity: Identity, context_id: str) -> None:
 
 
 def listed_prefix(identity: Identity, wanted: str) -> str | None:
-    """Return the id prefix by which to filter a list of contexts, so that the results both match
-    `wanted` and are accessible to the API key.
+    """Narrow a client's id prefix filter (`wanted`) to the contexts that its API key may access.
+    Returns None if no accessible context can match.
 
-    For a key that is restricted to `acme:`, "" gives `acme:`, `acme:u1` stays as it is, and
-    `other:` gives None because nothing can match.
+    For example, with a key that is restricted to "acme:":
+
+        ""        -> "acme:"
+        "acme:u1" -> "acme:u1"
+        "other:"  -> None
     """
     if wanted.startswith(identity.prefix):
         return wanted
@@ -212,8 +218,11 @@ def listed_prefix(identity: Identity, wanted: str) -> str | None:
 
 
 def may_use_policy(identity: Identity, name: str) -> bool:
-    """Return whether the API key may read and use a named policy. Policies are private to a tenant,
-    because they contain instructions and tools."""
+    """Return whether the API key may read and use the policy called `name`.
+
+    Policies can contain confidential prompts, so a tenant may use only its own and the shared ones.
+    A policy is shared if its name starts with `shared-` or has only letters and digits.
+    """
     # Every tenant's prefix ends with a separator, so an alphanumeric name belongs to no tenant.
     return name.startswith((identity.prefix, SHARED_POLICIES)) or name.isalnum()
 
@@ -238,18 +247,19 @@ def offered_protocols(request: web.Request) -> list[str]:
 
 
 def chosen_protocols(request: web.Request) -> tuple[str, ...]:
-    """Return the WebSocket subprotocol to accept, normally `contextstore.v1`. If the client offers
-    only `contextstore.bearer.KEY`, that is returned, because browsers fail the handshake unless the
-    server picks one of their offers."""
+    """Choose the subprotocol with which to answer a WebSocket handshake, normally
+    `contextstore.v1`. Returns a tuple of at most one name, to pass to aiohttp."""
     offered = offered_protocols(request)
     if PROTOCOL in offered or not offered:
         return (PROTOCOL,)
+    # Browsers fail the handshake unless the server picks one of their offers. So if the only offer
+    # is the one that carries the API key, it has to be echoed.
     return tuple(one for one in offered if one.startswith(PROTOCOL_BEARER))[:1]
 
 
 def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
-    """Return the CORS headers of a response to a page of `origin`; empty if the origin is not
-    allowed."""
+    """Return the CORS response headers for a request from `origin`, or no headers if that origin is
+    not allowed."""
     if origin not in allowed and "*" not in allowed:
         return {}
     return {
@@ -279,7 +289,8 @@ def _verify_subprotocol(request: web.Request, keyring: KeyRing) -> Identity | No
 
 
 def _host_name(header: str) -> str:
-    """Return the host without port, brackets and trailing dot, in lower case."""
+    """Normalize a `Host` header to a bare host name. For example, `Example.com.:80` becomes
+    `example.com`, and `[::1]:80` becomes `::1`."""
     if header.startswith("["):
         return header[1:].partition("]")[0].lower()
     name, _, rest = header.partition(":")

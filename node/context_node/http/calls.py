@@ -1,8 +1,8 @@
-"""Connects aiohttp to the handlers: parses their arguments from a request, and encodes their
-results. A body is never read beyond its size limit.
+"""Adapts our HTTP handlers to aiohttp. It parses each request into the handler's arguments,
+enforcing the size limits, and encodes the handler's result as the response.
 
-For sensitive routes, such as administrative writes, it also records the call in the audit trail
-before the response is sent, whether the call succeeded or failed.
+Requests to sensitive routes, such as administrative writes, are also recorded in the audit trail.
+This happens before the response is sent, whether the request succeeded or failed.
 """
 
 import asyncio
@@ -40,21 +40,22 @@ from context_windows.preparation.fields import SEQ_MAX
 
 REQUEST_ID = web.RequestKey("request_id", str)
 IDENTITY = web.RequestKey("identity", Identity)
-"""Stores on a request which API key sent it. The key is already known to have the permission that
-the route needs."""
+"""The key under which an aiohttp request stores the `Identity` of its authenticated API key. It is
+set only after the route's required permission has been checked."""
 TICKET = web.RequestKey("ticket", Ticket)
-"""Stores on a request its verified ticket, the signed token with which a browser opens a stream
-without an API key. Other requests lack this entry."""
+"""The key under which an aiohttp request stores its verified ticket, if it has one. A ticket is a
+signed token that lets a browser open an event stream without an API key."""
 RESERVE: web.RequestKey[Reserve] = web.RequestKey("reserve")
-"""Stores on a request the function that reserves part of the API key's storage quota, once the size
-of the body is known. It is set only for writes by a key with such a quota."""
+"""The key under which an aiohttp request stores a callback for reserving storage quota. The
+callback is given the size of the body once that has been read. It is set only for writes whose API
+key has a quota."""
 CONTEXT_ID = web.RequestKey("context_id", str)
-"""Stores on a request the id of the context that it concerns, so that the response can name that
-context's leader node in `X-Context-Leader`."""
+"""The key under which an aiohttp request stores the id of the context being accessed. The id is
+used to name the leader of that context's shard in the `X-Context-Leader` response header."""
 
 JOINED_BYTES_MAX = 64 * 1024
-"""Small pieces of a response are joined up to this size, because a copy costs less than another
-system call."""
+"""When a response body consists of many small byte strings, they are concatenated into socket
+writes of up to this size. Copying them is cheaper than a system call for each."""
 
 KEY_CHARACTERS_MAX = 256
 _KEY = re.compile(r"[!-~]{1,256}\Z")
@@ -65,7 +66,9 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Call:
-    """A request in progress. A handler may change the `status` and `headers` of its response."""
+    """The first argument of every HTTP handler. It gives access to the request, the authenticated
+    API key and the service layer. A handler can set `status` and `headers` on it to change the
+    response."""
 
     __slots__ = ("environment", "headers", "identity", "limits", "request", "service", "status")
 
@@ -79,21 +82,24 @@ class Call:
 
     @property
     def may_read(self) -> bool:
-        """Whether the sender's key has the scope `read`."""
+        """Whether the request's API key has the `read` permission."""
         return Scope.READ in self.identity.scopes
 
     @property
     def is_disconnected(self) -> bool:
-        """Whether the client has gone. aiohttp does not notify a handler that only waits."""
+        """Whether the client has closed the connection. A handler that waits for a long time must
+        poll this, because aiohttp does not interrupt it."""
         return self.request.transport is None or self.request.transport.is_closing()
 
     def actor(self, cause: Cause = "request") -> Actor:
-        """Return the API key and request id to record in an audit event."""
+        """Describe who is making this request (the API key and request id), for recording in the
+        audit trail."""
         key = self.identity
         return Actor(key.key_id, key.name, key.prefix, self.request[REQUEST_ID], cause)
 
     def payer(self, context_id: str) -> Payer:
-        """Return the tenant and API key to which model usage in this context is billed."""
+        """Return the tenant and API key to which this request's LLM token usage should be
+        attributed. The tenant is the one that owns `context_id`."""
         key, keyring = self.identity, self.environment.access.keyring
         # The tenant follows from the context, because a key without a prefix may write for any
         # tenant.
@@ -111,8 +117,8 @@ class Call:
         self.headers["Location"] = f"/v1/contexts/{context_id}"
 
     def abort(self) -> None:
-        """Close the connection. Once the status is sent, a truncated body is the only way to report
-        an error."""
+        """Drop the client's connection. This is the only way to signal an error once the response's
+        status line has been sent."""
         if self.request.transport is not None:
             self.request.transport.abort()
 
@@ -121,12 +127,11 @@ class Call:
         return web.Response(status=self.status, body=json, headers=self.headers, content_type=JSON)
 
     def respond_in_pieces(self, pieces: Sequence[bytes]) -> web.Response:
-        """Build a JSON response whose body is the concatenation of `pieces`, such as a large
-        window.
+        """Build a response from a large JSON document that is already encoded as a sequence of byte
+        strings.
 
-        A client on the local network gets the body uncompressed, because gzip would take more time
-        than it saves there. For other clients the pieces are joined, so that the middleware can
-        compress them.
+        Clients on the local network get it uncompressed, because compressing would take longer than
+        sending. For other clients, it is compressed as usual.
         """
         # Joining the pieces costs as much as sending them, and gzip ten times as much.
         # `Accept-Encoding` is no guide to the distance, because most HTTP clients send it by
@@ -199,14 +204,15 @@ def valid_id(given: str, bytes_max: int, what: str = "context id") -> str:
 
 
 def read_context_id(request: web.Request) -> str:
-    """Return the context id in the path. Raises `InvalidRequest`."""
+    """Return the context id from the URL path, or raise `InvalidRequest` if it is malformed."""
     bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
     request[CONTEXT_ID] = context_id = valid_id(request.match_info["id"], bytes_max)
     return context_id
 
 
 def _read_seq(request: web.Request) -> int:
-    """Return the seq in the path. Raises `InvalidRequest`."""
+    """Return the message seq from the URL path, or raise `InvalidRequest` if it is not a positive
+    integer."""
     text = request.match_info["seq"]
     if not (text.isascii() and text.isdigit() and len(text) <= 16 and 1 <= int(text) <= SEQ_MAX):
         raise InvalidRequest("The seq in the path must be a positive integer.", field="seq")
@@ -214,7 +220,8 @@ def _read_seq(request: web.Request) -> int:
 
 
 def _read_message_id(request: web.Request) -> str:
-    """Return the message id that follows `by-id` in the path. Raises `InvalidRequest`."""
+    """Return the percent-decoded message id from a URL path such as `…/messages/by-id/ID`. Raises
+    `InvalidRequest` if it is not valid UTF-8."""
     try:
         # The router leaves invalid UTF-8 percent-encoded.
         return unquote(request.rel_url.raw_parts[6], errors="strict")
@@ -261,8 +268,11 @@ def _read_idempotency_key(request: web.Request) -> str | None:
 
 
 def _read_lease(request: web.Request) -> str | None:
-    """Return the id of the lease, a worker's lock on answering a question, from the URL path or the
-    `Context-Lease` header. Returns None if there is none. Raises `InvalidRequest`."""
+    """Return the lease id from the URL path or the `Context-Lease` header, or None if there is
+    none. Raises `InvalidRequest` if it is malformed.
+
+    A lease is a lock that keeps two processes of an app from answering the same user message.
+    """
     given = request.match_info.get("lease", request.headers.get("Context-Lease"))
     return None if given is None else valid_id(given, KEY_CHARACTERS_MAX, "lease id")
 
@@ -278,7 +288,8 @@ _READERS: Mapping[str, Callable[[web.Request], object]] = {
     "key": _read_idempotency_key,
     "lease": _read_lease,
 }
-"""For each name of a handler's parameter, the function that reads it from the path or a header."""
+"""HTTP handlers receive their arguments by parameter name. This maps each supported name, such as
+`context_id`, to the function that extracts its value from the URL path or a header."""
 
 
 def _body_reader(route: Route) -> Callable[[Call], Awaitable[object]]:
@@ -301,8 +312,8 @@ def _body_reader(route: Route) -> Callable[[Call], Awaitable[object]]:
 
 
 def check_content_type(request: web.Request, accepted: tuple[str, ...]) -> str:
-    """Return the body's content type; the first of `accepted` if the header is missing. Raises
-    `UnsupportedMediaType`."""
+    """Return the request's media type, or raise `UnsupportedMediaType` if it is not in `accepted`.
+    A request without a `Content-Type` is assumed to have the first accepted type."""
     given = request.headers.get("Content-Type")
     if given is None or given == accepted[0]:
         return accepted[0]
@@ -321,11 +332,13 @@ def check_content_type(request: web.Request, accepted: tuple[str, ...]) -> str:
 
 
 async def read_body(request: web.Request, bytes_max: int) -> bytes:
-    """Read and decompress the whole body.
+    """Read the whole request body, and decompress it if necessary.
 
-    Raises `TooLarge` as soon as the body exceeds `bytes_max`, as sent or decompressed;
-    `UnsupportedMediaType` for an unknown content coding; `InvalidRequest` if the body is incomplete
-    or cannot be decompressed."""
+    Raises:
+        TooLarge: The body exceeds `bytes_max`, before or after decompression.
+        UnsupportedMediaType: The `Content-Encoding` is unknown.
+        InvalidRequest: The body is incomplete or cannot be decompressed.
+    """
     headers = request.headers
     if int(headers.get("Content-Length", 0)) > bytes_max:
         raise _too_large(bytes_max)
@@ -436,8 +449,8 @@ async def _writes(pieces: Sequence[bytes]) -> AsyncIterator[bytes]:
 TARGET_CHARACTERS_MAX = 256
 
 REPEAT_S = 86_400.0
-"""The seconds during which repeats of the same administrative call are left out of the audit trail.
-This applies to the routes marked `is_repeated`."""
+"""Some administrative requests are sent over and over (routes marked `is_repeated`). To keep them
+from flooding the audit trail, identical ones are recorded only once in this many seconds."""
 
 REPEATS_MAX = 10_000
 
@@ -498,8 +511,9 @@ async def _record(call: Call, route: Route, details: CallDetails) -> None:
 
 
 def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:
-    """Return whether an identical call was audited in the last `REPEAT_S` seconds. If not, remember
-    this call."""
+    """Return whether an identical request was written to the audit trail in the last day, so that
+    this one can be left out. If not, remember this one. `call` is (API key id, route name, target,
+    outcome)."""
     recorded, now_s = environment.recorded_calls, environment.clock()
     if call in recorded and now_s - recorded[call] < REPEAT_S:
         return True

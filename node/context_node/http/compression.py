@@ -1,7 +1,8 @@
-"""Compresses responses and decompresses request bodies.
+"""Compresses HTTP responses and decompresses request bodies.
 
-The lowest levels are used: zstd compresses a window of 16 KiB in well under 0.1 ms. Large responses
-and all request bodies are processed in a thread, not on the event loop. Streams are not compressed.
+Responses use the fastest compression levels, at which zstd takes well under 0.1 ms for 16 KiB.
+Large responses and all request bodies are processed in a thread, to keep the event loop free. Event
+streams are not compressed.
 """
 
 import gzip
@@ -20,7 +21,8 @@ THREAD_ABOVE_BYTES = 64 * 1024
 REQUEST_CODINGS = ("gzip", "deflate", "zstd")
 """The values of `Content-Encoding` that a request may use (RFC 9110, 8.4.1; RFC 9659 for zstd)."""
 ZSTD_WINDOW_BYTES_MAX = 8 * 1024 * 1024
-"""Maximum zstd window size over HTTP (RFC 9659, 3)."""
+"""The largest history buffer that a zstd-compressed request may need for decompression. RFC 9659,
+section 3, sets this limit for HTTP."""
 GZIP_MEMBERS_MAX = 16
 """Maximum number of gzip streams that may be concatenated in one request body (RFC 1952, 2.2).
 Clients normally send one. Thousands would be slow, because the rest of the body is copied after
@@ -55,8 +57,8 @@ def compress(coding: str, body: bytes) -> bytes:
 
 
 def choose(accept_encoding: str) -> str:
-    """Select the content coding (RFC 9110, 12.5.3); "" for none. If the client gives zstd and gzip
-    the same weight, zstd wins."""
+    """Choose how to compress a response from its request's `Accept-Encoding` header (RFC 9110,
+    12.5.3). Returns "zstd", "gzip", or "" for no compression. zstd wins a tie."""
     items = (item.partition(";") for item in accept_encoding.lower().split(","))
     weights = {name.strip(): _weight(parameter) for name, _, parameter in items}
     for_zstd, for_gzip = (weights.get(name, weights.get("*", 0.0)) for name in ("zstd", "gzip"))

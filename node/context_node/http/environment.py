@@ -28,8 +28,9 @@ KEY_REVOKED = "key revoked"
 
 @dataclass(slots=True)
 class HttpCounts:
-    """The counters that `middlewares.HttpMetrics` exports. They are plain integers, because the
-    server also reads some of them to enforce its limits."""
+    """The HTTP server's counts of connections, requests, streams and bytes, which are exported to
+    Prometheus. They are plain integers, because the server also reads some of them to enforce its
+    limits."""
 
     in_flight: int = 0
     connections: int = 0
@@ -46,8 +47,9 @@ class HttpCounts:
 
 
 class Slot:
-    """A handle for one open stream, with which the node can stop it. `identity` and `scope` are the
-    API key and the permission that opened the stream."""
+    """A handle with which the node can stop one open event stream, for example on shutdown. It
+    remembers the stream's API key (`identity`) and required permission (`scope`), so that the
+    stream can be stopped if access is revoked."""
 
     def __init__(self, identity: Identity, scope: Scope, memory: StreamMemory) -> None:
         self.scope = scope
@@ -62,7 +64,8 @@ class Slot:
         self._task = task
 
     def stop(self, reason: str, code: WSCloseCode = WSCloseCode.GOING_AWAY) -> None:
-        """End the stream and send `reason` to its client. Does not wait."""
+        """Ask this stream to close, without waiting for it to do so. `reason` is sent to the
+        client."""
         if not self.stop_reason:
             self.stop_reason = reason
             self.close_code = code
@@ -82,8 +85,8 @@ class OpenStreams:
         self._ticket_streams_max = limits.ticket_streams_max
         self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max)
         self._counts: Counter[object] = Counter()
-        """The number of open streams per API key and per browser ticket, for enforcing their
-        limits. An entry is removed when it reaches zero."""
+        """The number of open event streams for each API key and each browser access token, used to
+        enforce their limits."""
         self._metrics = metrics
         self._slots: set[Slot] = set()
 
@@ -99,11 +102,14 @@ class OpenStreams:
     def slot(
         self, identity: Identity, ticket: Ticket | None, scope: Scope = Scope.READ
     ) -> Iterator[Slot]:
-        """Count one stream as open for the duration of a `with` block, and yield a handle that can
-        stop it.
+        """Register an event stream as open for the duration of a `with` block, and yield a handle
+        that can stop it. `ticket` is the signed token that a browser used in place of an API key,
+        if any.
 
-        Raises `RateLimited` if this API key or ticket has too many open streams, `Overloaded` if
-        the node has too many, and `Unavailable` if the node is stopping.
+        Raises:
+            RateLimited: This API key or ticket has too many open streams.
+            Overloaded: The node has too many open streams.
+            Unavailable: The node is shutting down.
         """
         if self.is_closed:
             raise Unavailable(
@@ -140,13 +146,15 @@ class OpenStreams:
                     del self._counts[owner]
 
     def close(self, reason: str) -> None:
-        """End all streams and reject new ones. Does not wait."""
+        """Ask all open event streams to close, and reject new ones. Returns without waiting for
+        them to finish."""
         self.is_closed = True
         for slot in self:
             slot.stop(reason)
 
     def stop_revoked(self, is_allowed: Callable[[Identity, Scope], bool]) -> None:
-        """End the streams whose key no longer has access. Does not wait."""
+        """Close every event stream whose API key is no longer authorized according to `is_allowed`.
+        Returns without waiting for them to finish."""
         for slot in self:
             if not is_allowed(slot.identity, slot.scope):
                 slot.stop(KEY_REVOKED, WSCloseCode.POLICY_VIOLATION)
@@ -174,7 +182,8 @@ class Environment:
     streams: OpenStreams
     tickets: Tickets
     renew_deadline: Callable[[], None]
-    """Starts the timeout of the current request again."""
+    """A function that restarts the current request's timeout, for example while a large upload is
+    making progress."""
     clock: Callable[[], float]
     """Returns the monotonic time in seconds."""
     version: str
@@ -183,7 +192,8 @@ class Environment:
     routes: Mapping[web.AbstractRoute, Route]
     """Maps each of aiohttp's route objects to our `Route` declaration."""
     openapi: Callable[[], bytes]
-    """Returns the OpenAPI document. Safe from any thread; the first call may take 0.1 s."""
+    """A thread-safe function that returns the API's OpenAPI document. The first call builds the
+    document, which may take 0.1 s."""
     access_log: bool
     admin: ClusterAdmin | None = None
     """The interface for administering the cluster. None on a standalone node."""
@@ -196,7 +206,8 @@ class Environment:
 
     @property
     def refused_overload(self) -> int:
-        """The number of requests, streams and calls of other nodes refused because of overload."""
+        """How many requests and event streams this node has refused because of overload, including
+        requests forwarded by other nodes."""
         return self.admission.refused + self.metrics.refused_streams
 
     def drain(self) -> None:
@@ -207,5 +218,5 @@ class Environment:
 ENVIRONMENT = web.AppKey("environment", Environment)
 
 STREAMED_BYTES = web.RequestKey("streamed_bytes", int)
-"""Stores on a request how many bytes its streamed response keeps in memory. The server counts them
-against the client's memory limit until the response is sent."""
+"""The key under which an aiohttp request stores how many bytes its streaming response holds in
+memory. They count towards the client's memory limit until the response has been sent."""

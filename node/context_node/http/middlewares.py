@@ -1,7 +1,8 @@
-"""The steps around every handler: metrics, compression, errors, admission, the timeout, headers.
+"""The aiohttp middlewares that run around every handler.
 
-Every response has a request id, and all errors have one format. Cheap checks come first, and no
-body is read before the key is checked.
+They assign request ids, check API keys, queue requests under load, enforce the timeout, format
+errors, compress responses and record metrics. Cheap checks come first, and a request's body is
+never read before its API key has been checked.
 """
 
 import asyncio
@@ -80,18 +81,21 @@ class Deadlines:
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._ends: dict[Task, float] = {}
-        """The time of the event loop at which each request expires, oldest first."""
+        """Maps each running request's task to its deadline on the event loop's clock, earliest
+        first."""
         self._timer: asyncio.TimerHandle | None = None
 
     def begin(self, task: Task) -> None:
-        """Start the timeout of the request that `task` handles. The task must call `end`."""
+        """Start the timeout for the request that `task` is handling. Call `end` when the request
+        finishes."""
         loop = task.get_loop()
         self._ends[task] = end = loop.time() + self._timeout_s
         if self._timer is None:
             self._timer = loop.call_at(end, self._expire, loop)
 
     def renew(self) -> None:
-        """Start the timeout of the current task again, if it has one that has not expired."""
+        """Restart the current request's timeout. Does nothing if the request has no timeout or has
+        already timed out."""
         if (task := asyncio.current_task()) is not None and self._ends.pop(task, None) is not None:
             self.begin(task)
 
@@ -116,8 +120,12 @@ class Deadlines:
 
 
 class Middlewares:
-    """The middlewares of one application. Each costs time on every request, so they are few:
-    `respond` is the outer one, `admit` the inner one."""
+    """The HTTP API's two main middlewares.
+
+    `respond` runs first, and handles request ids, errors and metrics. `admit` runs inside it, and
+    handles authentication, limits and compression. The work is not split further, because each
+    middleware adds overhead to every request.
+    """
 
     def __init__(self, environment: Environment, deadlines: Deadlines, boot_id: str) -> None:
         self._environment = environment
@@ -195,7 +203,8 @@ class Middlewares:
             return response
 
     def _authenticate(self, request: web.Request, route: Route) -> Identity:
-        """Check the request's API key or stream ticket, and store the result in the request."""
+        """Authenticate a request by its API key or temporary stream token. Returns the key's
+        identity, and also stores it on the request for handlers to use."""
         environment = self._environment
         ticket = _verify_ticket(environment, request) if route.query is StreamQuery else None
         ticket_key = None
@@ -211,11 +220,12 @@ class Middlewares:
         route: Route,
         admitted: Admitted,
     ) -> Admitted | None:
-        """Tell the connection against which client's memory limit its unsent response bytes count.
+        """Make any response bytes that are buffered on `connection` count towards the client's
+        memory limit.
 
-        `admitted` is the request's reservation of the node's capacity, and is returned for the
-        caller to hold. For a stream or a long poll, the reservation is released and the result is
-        None.
+        `admitted` is the capacity that the node has reserved for this request. It is normally
+        returned unchanged. Streams and long polls are mostly idle, so for them it is released and
+        None is returned.
         """
         if not route.is_waiting:
             if connection is not None:
@@ -250,8 +260,8 @@ class Middlewares:
     async def _write_within_limit(
         self, request: web.Request, handler: Handler, admitted: Admitted
     ) -> web.StreamResponse:
-        """Run a write's handler while the size of its body is reserved in the API key's storage
-        quota. Raises `StorageLimitExceeded` if the write does not fit."""
+        """Run the handler of a write request while enforcing the API key's storage quota. Raises
+        `StorageLimitExceeded` if the write would exceed the quota."""
         environment, identity = self._environment, request[IDENTITY]
         assert identity.storage_bytes is not None
         try:
@@ -343,7 +353,8 @@ class HttpMetrics(Collector):
         environment.registry.register(self)
 
     def observe(self, route: Route | None, status: int, seconds: float) -> None:
-        """Record a completed request. `route` is None if it matched none."""
+        """Add a completed request to the request count and latency metrics. `route` is None if the
+        request matched no route."""
         kind = (
             str(status)
             if route is not None and status in EXPECTED_STATUSES
@@ -459,8 +470,8 @@ def _check_literal_segments(pattern: str, raw_path: str) -> None:
 
 
 def _body_bytes(request: web.Request, limits: HttpLimits) -> int:
-    """Estimate the size of a request body without reading it. `read_body` corrects the estimate
-    later."""
+    """Estimate the size of a request's body before reading it, so that memory can be reserved for
+    it."""
     if request.content.is_eof():
         return request.content.total_bytes if request.body_exists else 0
     announced = request.content_length

@@ -1,7 +1,7 @@
-"""The response and the HTTP status of each error.
+"""Converts API errors to HTTP responses.
 
-The body of an error is `{"error", "message", "details"}`. An error without a status in
-`ERROR_STATUS` is a bug: the client receives a 500 without the error's text.
+An error response is a JSON object with the fields `error`, `message` and `details`. Every error
+code must be given a status in `ERROR_STATUS`, or clients will get a generic 500 for it.
 """
 
 from collections.abc import Mapping
@@ -18,12 +18,13 @@ MODEL_PATHS = (
     *("/v1/models", "/v1/completions", "/v1/embeddings"),
     *("/chat/completions", "/responses", "/models"),  # from a base URL without /v1
 )
-"""Paths of the OpenAI and Anthropic APIs. A request for one of them means that a model's SDK was
-pointed at a node by mistake, so the 404 explains that."""
+"""URL paths that belong to the OpenAI and Anthropic APIs. A node gets requests for them when
+someone uses its address as an LLM SDK's base URL, and responds with a 404 that explains the
+mistake."""
 
 
 class Unauthenticated(ApiError):
-    """The key is missing, unknown or revoked."""
+    """The request has no valid API key (401)."""
 
     code = "unauthenticated"
 
@@ -94,8 +95,8 @@ ERROR_STATUS: Mapping[str, int] = {
     errors.OutcomeUnknown.code: 503,
     InternalError.code: 500,
 }
-"""The HTTP status of every error code. A full queue is 503 and not 429, because the node is busy
-and the client did not exceed a quota."""
+"""Maps each API error code to its HTTP status. 429 means that a client has exceeded its own quota,
+whereas an overloaded node responds with 503."""
 
 RETRY_AFTER_S_DEFAULT = 1
 
@@ -127,12 +128,13 @@ def error_response(error: ApiError) -> web.Response:
 
 
 def gateway_hint() -> web.Response:
-    """Build the 404 for a model SDK that was pointed at a node instead of the gateway. It uses
-    OpenAI's error format, because some SDKs show only the field `error`."""
+    """Build the 404 response for an LLM API request that was sent to a node by mistake. It directs
+    the user to our gateway, the proxy that does accept such requests."""
     text = (
         "This is a node of Context Store, which calls no model. Give the SDK the URL of"
         " `contextstore gateway`, whose port is 4080 by default."
     )
+    # Use OpenAI's error format, because some SDKs show only the field `error`.
     return web.json_response({"error": {"code": RouteNotFound.code, "message": text}}, status=404)
 
 

@@ -1,16 +1,24 @@
-"""Declares routes. A route is a handler with a decorator:
+"""The decorator for declaring API routes, from which both the router and the OpenAPI document are
+built.
 
     routes = Routes("Contexts")
 
-    @routes.add("PUT", CONTEXT + "/branch", WRITE, PATH, errors=WRITE_ERRORS)
-    async def switch_branch(call: Call, context_id: str, body: BranchBody) -> ContextView:
-        "Make another branch of the history the active one."
+    @routes.add("GET", "/v1/contexts/{id}", Scope.READ, Confinement.PATH)
+    async def get_context(call: Call, context_id: str, query: ReadQuery) -> ContextView:
+        "Show a context."
 
-The router and the OpenAPI document both follow from this declaration. The handler's name is the
-operation id, and its docstring is the public summary and description. After `call`, a handler takes
-what it needs by name: the parameters of its path, `query`, `filters` (the `metadata.KEY=VALUE` of
-the query), `body`, and `key` (the idempotency key). `calls.endpoint` parses these arguments and
-encodes the result. A handler that builds its own response names the type of the JSON in `returns`.
+`Scope` is the permission required, and `Confinement` says how tenants are kept apart. The handler's
+name becomes the OpenAPI operation id, and its docstring the public description.
+
+Arguments after `call` are filled in by name. Besides path parameters, a handler can ask for:
+
+- `query`: the parsed query string.
+- `filters`: the query's `metadata.KEY=VALUE` parameters.
+- `body`: the parsed request body.
+- `key`: the `Idempotency-Key` header.
+
+The return value is sent as JSON. A handler that builds its own `web.Response` should pass the type
+of its JSON to the decorator as `returns`, for the OpenAPI document.
 """
 
 import re
@@ -28,12 +36,12 @@ from context_node.base.security.key_format import Scope
 
 
 class Confinement(Enum):
-    """How a route keeps a tenant's API key away from other tenants' data (S6 in
-    docs/promises.md)."""
+    """How a route enforces tenant isolation, so that one tenant's API key cannot reach another
+    tenant's data (promise S6 in docs/promises.md)."""
 
     CLOSED = auto()
-    """Tenants' keys get 403. This is the default, so that a new route cannot leak data by
-    accident."""
+    """The route is not available to tenants, whose API keys get 403. This is the default, so that a
+    new route cannot leak data by accident."""
     PATH = auto()
     """A tenant may call the route only if the context id in the URL path belongs to that tenant.
     The handler must check any other ids in the request itself, with `auth.py`."""
@@ -63,7 +71,7 @@ class Route:
     method: str
     path: str
     scope: Scope | None
-    """The scope that the API key needs. None: no key is needed."""
+    """The permission that an API key needs to call this route, or None if the route is public."""
     confinement: Confinement
     handler: RouteHandler
     name: str
@@ -76,7 +84,7 @@ class Route:
     query: type | None
     body: Any
     returns: type | UnionType | None
-    """The type of the response's JSON body. None: no JSON body."""
+    """The type of the route's JSON response, or None if it does not respond with JSON."""
     statuses: tuple[int, ...]
     """The HTTP statuses that the route returns on success. The first is used unless the handler
     sets another."""
@@ -87,7 +95,7 @@ class Route:
     """The permission that a tenant's API key needs for this route, if it differs from `scope`. For
     example, tenants can list their own audit events with `read` instead of `admin`."""
     content_type: str = JSON
-    """Content type of a response that is not JSON."""
+    """The content type of the route's successful responses, for the OpenAPI document."""
     body_types: tuple[str, ...] = (JSON,)
     """The accepted content types of the body. The first is the default."""
     body_bytes_max: Callable[[HttpLimits], int] = lambda limits: limits.batch_bytes_max
@@ -96,13 +104,14 @@ class Route:
     ignores_query: bool = False
     """Whether unknown query parameters are accepted."""
     is_write: bool = False
-    """Whether the request changes state, so that its outcome is unknown after a timeout."""
+    """Whether the route changes stored data. If such a request times out, the client is told that
+    the change may or may not have happened."""
     is_audited: bool = False
     """Whether calls to the route are recorded in the audit trail. This is the default for
     administrative writes."""
     makes_room: bool = False
-    """Whether the write only removes data, and so is exempt from storage limits. DELETE routes are
-    always exempt."""
+    """Whether this write is allowed even when the API key's storage quota is used up, as it must be
+    for erasing data. DELETE routes are always allowed, and need not set this."""
     is_repeated: bool = False
     """Whether identical calls to the route are recorded in the audit trail only once a day. This is
     for calls that programs send many times, such as uploading the parts of a backup."""
@@ -143,8 +152,12 @@ class Routes(list[Route]):
         confinement: Confinement = Confinement.CLOSED,
         **options: Any,
     ) -> Callable[[RouteHandler], None]:
-        """Return a decorator that registers a handler as a route. `options` are fields of `Route`,
-        and override the values derived from the handler."""
+        """Return a decorator that registers a handler for `method` and `path`.
+
+        `scope` is the permission required, or None for a public route. `confinement` says how
+        tenants are kept from each other's data. `options` can set any other field of `Route`,
+        including those normally derived from the handler's signature.
+        """
         is_admin_write = scope is ADMIN and options.get("is_write", method != "GET")
         is_write = scope is WRITE or is_admin_write
         fields: dict[str, Any] = {"is_write": is_write, "is_audited": is_admin_write}

@@ -37,28 +37,31 @@ TLS_HANDSHAKE_S = 10.0
 the server's other limits on a connection begin only afterwards."""
 BACKLOG = 4096
 LISTENERS_PER_SOCKET = 32
-"""Number of listeners on one socket. In uvloop, a listener accepts only one connection per loop
-iteration, so with a single listener a health probe would wait behind every new client."""
+"""How many asyncio servers accept connections from each listening socket. Under uvloop, each
+accepts only one connection per event loop iteration. With just one, a burst of new clients would
+delay health probes."""
 READ_AHEAD_BYTES = 64 * 1024
 """The size of aiohttp's read buffer for a request body. aiohttp pauses the socket when twice this
 much is waiting for the handler."""
 STOP_REASON = "the node is stopping"
 HEADERS_BYTES_MAX = 64 * 1024
-"""Maximum size of a request line, and of the incomplete headers of one connection."""
+"""Maximum combined size of a request line and headers that are still arriving."""
 FIELD_BYTES_MAX = 16 * 1024
 """Maximum size of one header."""
 ALL_HEADERS_BYTES_MAX = 16 * 1024 * 1024
 """Maximum memory for partly received request headers, across all connections. Above it, the
 connection that has been sending its headers the longest is closed."""
 DISCARD_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum number of bytes of a rejected body that are read and discarded, so that the client sees
-the response instead of a connection reset."""
+"""When a request is rejected, the server reads and discards up to this many bytes of its body.
+Closing the socket with unread data would give the client a connection reset instead of the error
+response."""
 DISCARD_S = 3.0
-"""Maximum time spent on discarding the rest of a rejected request."""
+"""How many seconds the server keeps reading and discarding a rejected request, so that the client
+can receive the error response before the connection closes."""
 SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
-"""A client counts as slow if it reads fewer than this many bytes of its response in this many
-seconds. A slow client is disconnected if other requests, or other streams of its API key, are
-waiting for memory."""
+"""A client is considered slow if it reads fewer than `SLOW_READ_BYTES` of its response in
+`SLOW_READ_S` seconds. Slow clients are disconnected when the memory held by their responses is
+needed for other requests or streams."""
 END_OF_HEADERS = b"\r\n\r\n"
 
 
@@ -111,7 +114,7 @@ async def serve(
 
 
 class HttpServer:
-    """A running server. `host`, `port` and `url` are its actual address."""
+    """A running HTTP server. `host`, `port` and `url` give the address that it is listening on."""
 
     def __init__(
         self,
@@ -182,7 +185,8 @@ async def track_request(request: web.Request, handler: Handler) -> web.StreamRes
 
 
 class ClientConnections:
-    """The open connections of one server, at most `limits.connections_max`."""
+    """Tracks all open client connections of an HTTP server. It limits their number, and the total
+    memory used by their partly received headers."""
 
     def __init__(self, limits: HttpLimits, metrics: HttpCounts, admission: Admission) -> None:
         self.admission = admission
@@ -225,8 +229,12 @@ class ClientConnections:
             self._unauthenticated.move_to_end(connection)
 
     def add_header_bytes(self, connection: "ClientConnection", size: int) -> None:
-        """Count `size` more bytes of incomplete headers for a connection. If the total is over the
-        limit, close the connections that have been sending headers the longest."""
+        """Record that a connection has received `size` more bytes of request headers that are still
+        incomplete.
+
+        If incomplete headers now use too much memory across the server, close the connections that
+        have been sending theirs the longest.
+        """
         self._incomplete[connection] = self._incomplete.get(connection, 0) + size
         self._incomplete_bytes += size
         while self._incomplete_bytes > ALL_HEADERS_BYTES_MAX:
@@ -274,30 +282,31 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """Whether the connection was upgraded to a WebSocket. Its incoming bytes then no longer
         count against the limits on HTTP headers."""
         self.flow: Flow | None = None
-        """The per-client request queue against whose memory limit the current response counts. None
-        if the request did not pass through such a queue, as with a health probe."""
+        """The object that tracks this client's memory use, to which buffered response bytes are
+        added. None if the current request is exempt from memory limits, as health probes are."""
         self.response_bytes = 0
-        """The size of the current response, if known. The whole response stays in memory until its
-        last byte is sent."""
+        """The size of the response being sent, or 0 if unknown. This much counts towards the
+        client's memory limit if the client reads slowly, because the whole response stays in memory
+        until it is sent."""
         self._connections = connections
         self._handler = create_handler()
         self._timer: asyncio.TimerHandle | None = None
-        """The timer that closes the connection if its first request does not arrive in time, or
-        shortly after it has sent invalid HTTP."""
+        """A pending timer that will close this connection. It serves as the timeout for the first
+        request's headers, and as the grace period after invalid HTTP has been rejected."""
         self._is_admitted = False
         self._is_rejected = False
         self._body: StreamReader | None = None
-        """The body of the newest request. Bytes after its end belong to the next request."""
+        """The body stream of this connection's latest request. Once it is complete, any further
+        bytes received belong to the next request."""
         self._pending_bytes = 0
         """The number of bytes received for upcoming requests, whose handlers have not started
         yet."""
         self._pending_requests = 0
-        """The number of requests whose headers have fully arrived but whose handlers have not
-        started. It may be too high, because every blank line received is taken for the end of
-        headers."""
+        """An estimate of how many requests on this connection have complete headers but have not
+        reached their handler yet. It counts blank lines in the input, so it can be too high."""
         self._last_bytes = b""
-        """The last three bytes received, kept because `END_OF_HEADERS` may be split between two
-        reads."""
+        """The last three bytes received from the socket. They are kept to detect the blank line
+        that ends the HTTP headers, even if it is split across two reads."""
         self._is_paused_by_handler = False
         self._unsent: _Unsent | None = None
 
@@ -502,8 +511,8 @@ async def _discard(body: StreamReader) -> None:
 
 
 def _log_only_bugs(record: logging.LogRecord) -> bool:
-    """Filter aiohttp's log, and report only unexpected exceptions as our own events. Its records of
-    invalid requests are dropped, because they may quote API keys."""
+    """A logging filter that suppresses all of aiohttp's log records, because those about invalid
+    requests may contain API keys. Unexpected exceptions are logged again through our own logger."""
     if record.exc_info and not isinstance(
         record.exc_info[1], HttpProcessingError | ConnectionError
     ):

@@ -1,12 +1,14 @@
-"""Stream tickets: signed tokens with which a browser can stream one context without an API key.
+"""Stream tickets: signed tokens with which a browser can follow one context without an API key.
 
-A ticket goes in the URL, because a browser's `EventSource` cannot set headers. The node stores
-nothing. A ticket stops working when it expires, when its context is permanently deleted, or when
-the API key that created it is revoked.
+A browser's `EventSource` cannot set headers, so the ticket goes in the URL. URLs end up in logs, so
+this first ticket expires quickly.
 
-URLs end up in logs, so that ticket expires quickly. To let the browser reconnect later, each event
-id carries a longer-lived ticket (`17~TICKET`), which `EventSource` sends back in the
-`Last-Event-ID` header. All access ends `ACCESS_S` seconds after the first ticket was issued.
+To let the browser reconnect later, the server puts a longer-lived ticket in each event's id, after
+the seq: `17~TICKET`. `EventSource` sends that id back in the `Last-Event-ID` header.
+
+Access ends one hour (`ACCESS_S`) after the first ticket was issued. It ends sooner if the context
+is permanently deleted, or if the API key that created the ticket is revoked. Nodes do not store
+tickets.
 """
 
 import base64
@@ -24,8 +26,12 @@ ACCESS_S = 3600.0
 including reconnects. After that it needs a new ticket."""
 
 _FIELDS = struct.Struct(">ddq")
-"""The binary layout of the numbers in a signed stream token: the `Ticket` fields `expires_at`,
-`ends_at` and `incarnation` (-1 for None). The id of the API key follows them."""
+"""The binary layout of the numbers in a signed stream token.
+
+1. The Unix time after which the token cannot open new streams.
+2. The Unix time at which its open streams are closed.
+3. A number that distinguishes the context from others that have had its id, or -1 if unknown.
+"""
 _SIGNATURE_BYTES = 16
 
 
@@ -36,19 +42,23 @@ class Ticket:
 
     context_id: str
     incarnation: int | None
-    """A number that tells the ticket's context apart from any later context that reuses its id
-    after an erasure. None if the context did not exist yet when the ticket was issued."""
+    """A context's id can be reused after the context is erased. This number identifies the
+    particular context that the token is for, so that it cannot open a later one. None if the
+    context did not exist when the token was issued."""
     key_id: str
     """The id of the API key that created the ticket."""
     expires_at: float
-    """The time after which the ticket cannot open new streams."""
+    """The Unix time after which this access token can no longer open a stream. Streams that are
+    already open continue."""
     ends_at: float
-    """The time at which the ticket's open streams are closed."""
+    """The Unix time at which all access through this token ends, and any streams still open are
+    closed."""
 
     @property
     def origin(self) -> tuple[str, str, float]:
-        """An identifier that stays the same when the ticket is renewed, so that renewing cannot
-        bypass the limit on streams per ticket."""
+        """An identifier shared by this access token and all its renewed copies. Open streams are
+        counted under it, so that renewing a token does not bypass the limit on streams per
+        token."""
         return self.context_id, self.key_id, self.ends_at
 
 
@@ -68,21 +78,29 @@ class Tickets:
         self._now = now
 
     def issue(self, context_id: str, incarnation: int | None, key_id: str) -> str:
-        """Create a signed ticket, which can open streams for `ttl_s` seconds."""
+        """Create a signed token that lets a browser open a stream of one context within `ttl_s`
+        seconds, on behalf of the API key `key_id`.
+
+        `incarnation` distinguishes the context from any later one that reuses its id. Pass None if
+        the context does not exist yet.
+        """
         now = self._now()
         return self._sign(Ticket(context_id, incarnation, key_id, now + self.ttl_s, now + ACCESS_S))
 
     def renew(self, ticket: Ticket) -> str:
-        """Return a signed copy of a stream's access token with a later expiry, so that the browser
-        can reconnect. The expiry never passes the ticket's final deadline, `ends_at`."""
+        """Return a new signed copy of a browser's stream token with a later expiry, so that the
+        browser can reconnect. Renewal never extends access beyond `ACCESS_S` seconds after the
+        original was issued."""
         expires_at = ticket.ends_at
-        # An unbound ticket would open any later context with this id, so it must stay short-lived.
+        # A ticket issued before its context existed would open any later context with this id, so
+        # it must stay short-lived.
         if ticket.incarnation is None:
             expires_at = min(expires_at, self._now() + self.ttl_s)
         return self._sign(replace(ticket, expires_at=expires_at))
 
     def verify(self, text: str, context_id: str) -> Ticket | None:
-        """Decode a ticket. Returns None if it is invalid, expired or for another context."""
+        """Verify and decode a browser's signed stream token. Returns None if it is invalid, has
+        expired or was issued for another context."""
         # During a key rotation, the text has one signed copy for each of the two keys.
         for signed in text.split(".", 1):
             ticket = self._read(signed, context_id)
@@ -91,7 +109,8 @@ class Tickets:
         return None
 
     def check_not_ended(self, ticket: Ticket) -> None:
-        """Raise `Unauthenticated` if the ticket's access period is over."""
+        """Raise `Unauthenticated` if a stream opened with this temporary token has reached its time
+        limit and must be closed."""
         if self._now() >= ticket.ends_at:
             raise Unauthenticated("The ticket has ended; open the stream with a new one.")
 
@@ -123,14 +142,18 @@ def seq_in(last_event_id: str) -> str:
 
 
 def ticket_in(last_event_id: str) -> str:
-    """Return the ticket from an event id of the form `SEQ~TICKET`, or "" if it has none."""
+    """Return the access token from a `Last-Event-ID` header of the form `SEQ~TOKEN`, or "" if the
+    header has only a seq."""
     return last_event_id.partition(SEPARATOR)[2]
 
 
 class EventIds:
-    """Generates the `id:` of each server-sent event in one stream. A browser sends the last id back
-    when it reconnects, so the id has the seq at which to resume, plus a fresh access token (ticket)
-    if the client has no API key."""
+    """Generates the `id:` field of the server-sent events in one stream.
+
+    A browser sends the last id back when it reconnects, so the id holds the seq at which to resume.
+    If the browser authenticates with a temporary token, the id also holds a renewed token:
+    `SEQ~TOKEN`.
+    """
 
     def __init__(self, renew: Callable[[], str] | None, last_seq: str) -> None:
         """Start the event ids at `last_seq`, the seq that a reconnecting client sent in
@@ -141,20 +164,23 @@ class EventIds:
         self._highest = int(last_seq) if last_seq.isdecimal() else 0
 
     def for_seq(self, seq: int, is_branch: bool = False) -> bytes:
-        """Return the SSE id for an event about the message `seq`.
+        """Return the SSE id for an event about the message `seq`. A reconnecting client resumes
+        from this id, so it is normally the highest seq sent so far.
 
-        The id is the highest seq sent so far, so that an update to an old message does not make a
-        reconnecting client replay the later ones. If the chat has switched to another branch
-        (`is_branch`), the id is reset to `seq`.
+        Pass `is_branch=True` if the event switches an edited chat to another of its versions. The
+        id is then reset to `seq`, even if that is lower.
         """
+        # An update to an old message must not make a reconnecting client replay the later ones.
         self._highest = seq if is_branch else max(self._highest, seq)
         self._last = b"%d" % self._highest
         return self._last + self._ending()
 
     def heartbeat(self) -> bytes:
-        """Return a heartbeat as an SSE comment. For a client with a temporary access token
-        (ticket), it also sends an event id with a fresh token, so that an idle stream can still
-        reconnect."""
+        """Return a keep-alive message for a Server-Sent Events stream.
+
+        If the browser authenticates with a temporary token, the message includes a renewed token,
+        so that the browser can reconnect even after a long idle period.
+        """
         if self._renew is None:
             return b": heartbeat\n\n"
         return b": heartbeat\nid: %b%b\n\n" % (self._last, self._ending())

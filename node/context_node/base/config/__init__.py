@@ -1,7 +1,9 @@
-"""The settings of a node, read from flags, environment variables and a TOML file, in this order.
+"""A node's configuration. Command-line flags override environment variables, which override the
+TOML file.
 
     loaded = load_settings(flags={"port": 4100}, config=Path("node.toml"))
 
-`settings` is the table of all settings, declared with `specs`. `sources` reads and validates them,
-and raises `SettingsError` with all that is wrong.
+- `settings` declares all the settings.
+- `specs` provides the helpers for declaring them.
+- `sources` reads and validates their values, and reports all errors in one `SettingsError`.
 """

@@ -46,7 +46,8 @@ TOKENIZERS = (
 # A compact layout, so that the tables can be read from top to bottom.
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """How a node takes part in a cluster."""
+    """The settings for running a node in a cluster, such as peer addresses, the shared secret and
+    Raft timing."""
 
     cluster_secret_file: Path | None = setting(
         None, group=CLUSTER, advanced=False,
@@ -164,7 +165,7 @@ class HttpLimits:
     """The limits of the HTTP API."""
 
     id_bytes_max: int = 256
-    """Maximum length of a context id, message id or idempotency key."""
+    """Maximum length of a context id, message id or policy name."""
     message_bytes_max: int = setting(
         MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,
         reason="maximum size of a message without its files; larger messages take longer to count "
@@ -233,11 +234,11 @@ class HttpLimits:
         "tickets; if not set, three quarters of `streams_max`",
     )
     ticket_streams_max: int = 8
-    """Maximum number of streams that may be open on a node with the same ticket, the signed token
-    that a browser uses instead of an API key."""
+    """Maximum number of event streams that one ticket may have open on a node. A ticket is a
+    short-lived signed token that a browser uses instead of an API key."""
     heartbeat_s: float = 15.0
-    """Time without an event after which a stream sends a heartbeat. Proxies close silent
-    connections after 30 to 60 s."""
+    """Seconds of silence after which an event stream sends a heartbeat. This keeps proxies from
+    closing the connection, which they typically do after 30 to 60 idle seconds."""
     compression_bytes_min: int = KIB
     """Responses below this size are not compressed."""
     restore_bytes_max: int = 32 * MIB
@@ -246,8 +247,8 @@ class HttpLimits:
     stream_write_timeout_s: float = 30.0
     """Time after which a stream is closed if its client does not read."""
     ticket_ttl_s: float = 60.0
-    """The seconds within which a browser must open its stream after getting a ticket, the signed
-    token that it uses instead of an API key."""
+    """How many seconds a ticket is valid for. A ticket is a signed token that lets a browser open
+    an event stream without an API key."""
 
     @cached_property
     def append_bytes_max(self) -> int:
@@ -273,13 +274,15 @@ class MaintenanceLimits:
     """When the Raft logs of all shards together take more than this many bytes of memory, the
     largest logs are truncated."""
     flush_bytes: int = 512 << 10
-    """When a shard has this many bytes of changes in memory, they are written to SQLite ahead of
-    schedule. A write of this size blocks the event loop for a few milliseconds."""
+    """A shard buffers its changes in memory and writes them to SQLite periodically. When the buffer
+    reaches this size, it is written early. Writing this much blocks the event loop for a few
+    milliseconds."""
     wal_bytes_max: int = 4 << 20
-    """When the write-ahead log of a shard's SQLite database reaches this size, it is checkpointed
-    ahead of schedule. `wal_limit` lowers this threshold for small databases."""
+    """The write-ahead log of a shard's SQLite database is checkpointed when it reaches this size.
+    Small databases use a lower threshold (see `wal_limit`)."""
     hot_bytes_max: int = 128 << 20
-    """Maximum estimated memory of loaded contexts. A node derives it from `memory_limit`."""
+    """Maximum estimated size of the contexts that a node caches in memory. The node calculates this
+    value from the setting `memory_limit`."""
     vacuum_delay_s: float = 60.0
     """The seconds between permanently deleting a context and vacuuming the database, which removes
     the deleted bytes from its files."""
@@ -289,7 +292,8 @@ class MaintenanceLimits:
 
 @dataclass(frozen=True, slots=True)
 class ScrubOptions:
-    """Settings of the periodic integrity check. Their names begin with `scrub_`."""
+    """Settings for scrubbing, the periodic check of stored data for corruption. Users set them with
+    the prefix `scrub_`, as in `scrub_interval_s`."""
 
     interval_s: float = setting(
         86_400.0, group=STORAGE, unit="s", low=0, high=365 * 86_400,
@@ -305,7 +309,8 @@ class ScrubOptions:
 
 @dataclass(frozen=True, slots=True)
 class CompactorOptions:
-    """Settings for compactions that call an external summary model or webhook."""
+    """Settings for the calls that a node makes to a summarization model or a webhook in order to
+    shorten a context's window."""
 
     compactor_keys_dir: Path | None = setting(
         None, group=COMPACTION, advanced=False,
@@ -317,13 +322,14 @@ class CompactorOptions:
         reason="maximum number of summaries and webhooks that a node runs at a time",
     )
     backoff_s: float = 5.0
-    """Delay before a context's failed compaction is retried. It doubles with each further failure,
-    and has random jitter."""
+    """Seconds to wait before retrying a failed call to a summarization model or webhook. The delay
+    doubles with each further failure for the same context, and has random jitter."""
 
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingOptions:
-    """Settings of the embedding model for semantic search. Their names begin with `embeddings_`."""
+    """Settings for the embedding model used in semantic search. Users set them with the prefix
+    `embeddings_`, as in `embeddings_model`."""
 
     model: str | None = setting(
         None, group=EMBEDDINGS, low=1, high=1024, advanced=False,
@@ -348,7 +354,8 @@ class EmbeddingOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiverOptions:
-    """Settings of the Postgres archive. Their names begin with `archive_`."""
+    """Settings for the Postgres archive. Users set them with the prefix `archive_`, as in
+    `archive_schema`."""
 
     postgres_file: Path | None = setting(
         None, group=ARCHIVE, advanced=False,
@@ -542,18 +549,20 @@ class Settings:
         "its policy has a retention. It also applies to existing contexts. If not set, they stay",
     )
     idempotency_ttl_s: float = 86_400.0
-    """Time after which an idempotency key is forgotten. One day exceeds the retry period of common
-    queues."""
+    """How many seconds an idempotency key is remembered for. One day is longer than common job
+    queues keep retrying."""
     idempotency_keys_max: int = 4096
-    """Maximum number of idempotency keys of a context. The newest are kept."""
+    """Maximum number of idempotency keys remembered for each context. Beyond this, the oldest are
+    forgotten."""
 
     stream_lag_messages_max: int = 1000
     """Maximum number of messages by which the reader of a live stream may fall behind. Beyond that,
     the stream skips messages and reports this with a `gap` event."""
 
     proposal_queue_bytes_max: int = 16 * MIB
-    """Maximum size of the writes that wait to enter one shard's Raft log. Further writes get 503.
-    The node uses at least `batch_bytes_max`, so that the largest request fits."""
+    """Maximum total size of the writes waiting to be appended to one shard's Raft log. Further
+    writes get a 503. If the maximum request size (`batch_bytes_max`) is larger, that is used
+    instead."""
     search_index: bool = setting(
         True, group=STORAGE,
         reason="index the words of messages for search and recall; give all nodes the same value; "
@@ -596,7 +605,8 @@ class Settings:
     all cores."""
 
     def problems(self) -> list[tuple[str, str]]:
-        """Return the conflicts between settings, as pairs of a setting's name and a description."""
+        """Check for settings that are invalid in combination, such as a TLS certificate without its
+        key. Returns a (setting name, error message) pair for each problem."""
         found, limits = [], self.limits
         if limits.batch_bytes_max < limits.message_bytes_max:
             sentence = f"must be at least message_bytes_max ({limits.message_bytes_max})"
@@ -672,7 +682,7 @@ def listen_host(host: str, port: int, *, dual_stack: bool) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach an address or a host name."""
+    """Return whether `host` is `localhost` or a loopback IP address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -680,4 +690,5 @@ def is_loopback(host: str) -> bool:
 
 
 SPECS = sorted(specs(Settings), key=lambda row: HEADINGS.index(row.group))
-"""All settings, in the order of the documentation."""
+"""The definitions of all user-configurable settings, in the order in which the documentation lists
+them."""

@@ -30,8 +30,8 @@ KNOWN_ENV = (
     "CONTEXTSTORE_PREFIX",
     "CONTEXTSTORE_CA_CERT",
 )
-"""Environment variables with the prefix CONTEXTSTORE_ that are not settings. The command line reads
-them."""
+"""The `CONTEXTSTORE_*` environment variables that configure the command-line tool rather than a
+node. They are listed here so that they are not reported as misspelled settings."""
 
 BYTE_UNITS = {
     "": 1,
@@ -46,8 +46,8 @@ BYTE_UNITS = {
 
 
 class SettingsError(Exception):
-    """One or more settings are invalid. Each of `problems` names the flag, variable or TOML key and
-    the reason."""
+    """Raised when one or more settings are invalid. `problems` is a list of error messages, each
+    naming the flag, environment variable or TOML key at fault."""
 
     def __init__(self, problems: list[str]) -> None:
         super().__init__("\n".join(problems))
@@ -60,8 +60,8 @@ class Loaded:
 
     settings: Settings
     origins: Mapping[str, str]
-    """Maps the name of each setting that the user has set to the flag, environment variable or TOML
-    key that set it."""
+    """Where each user-supplied setting came from, for example `{"port": "--port", "host":
+    "CONTEXTSTORE_HOST"}`."""
     warnings: tuple[str, ...]
     """Warnings for the caller to log, for example about an unknown environment variable."""
 
@@ -139,7 +139,9 @@ def unknown_env(env: Mapping[str, str]) -> list[str]:
 
 
 def read_toml(config: Path, rows: Mapping[str, Spec], problems: list[str]) -> dict[str, object]:
-    """Read the settings in a TOML file, and append any errors to `problems`."""
+    """Read a TOML config file and return its unvalidated values. `rows` maps the known setting
+    names to their definitions. Errors, such as an unknown name, are appended to `problems` rather
+    than raised."""
     try:
         parsed = tomllib.loads(config.read_text(encoding="utf-8"))
     except OSError as error:
@@ -153,8 +155,8 @@ def read_toml(config: Path, rows: Mapping[str, Spec], problems: list[str]) -> di
 
 
 def checked(row: Spec, raw: object) -> object:
-    """Convert `raw`, a string or a TOML value, to the type of the setting. Raises `ValueError` if
-    it is invalid."""
+    """Parse and validate a user-supplied value for the setting that `row` defines. Returns the
+    value converted to the setting's type, or raises `ValueError`."""
     shown = "the value" if row.secret else repr(raw)
     try:
         value = parsed(row, raw)
@@ -181,8 +183,8 @@ def in_range(row: Spec, value: object) -> bool:
 
 
 def parsed(row: Spec, raw: object) -> object:
-    """Convert `raw` to the setting's type, without checking its range. Raises `ValueError` with a
-    phrase such as "is not a number"."""
+    """Convert a user-supplied value to the type of the setting that `row` defines, without checking
+    its range. Raises `ValueError` with a message such as "is not a number"."""
     if row.optional and raw in ("", "none"):
         return None
     if row.kind is bool:

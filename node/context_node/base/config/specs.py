@@ -31,21 +31,24 @@ class Spec:
     default: object
     unit: str = ""
     reason: str
-    """The description in `--help` and in the documentation."""
+    """The setting's help text, shown in `--help` and in the documentation."""
     low: float | None = None
-    """Minimum of a number, or minimum length of a string or tuple."""
+    """The smallest value that the setting accepts. For a string or tuple, this is the minimum
+    length."""
     high: float | None = None
-    """Maximum of a number, or maximum length of a string or tuple."""
+    """The largest value that the setting accepts. For a string or tuple, this is the maximum
+    length."""
     choices: tuple[str, ...] = ()
     pattern: str = ""
     """A regular expression that a string must match."""
     hint: str = ""
-    """Advice to add to the error if a value does not match `pattern`."""
+    """Extra advice for the error message that is shown when a value does not match the setting's
+    regular expression."""
     secret: bool = False
     """Whether the setting is a secret. A secret is never printed, and has no command-line flag
     because other users could read it in the process list."""
     advanced: bool = True
-    """Whether `--help` omits the flag."""
+    """Whether this is an advanced setting, which is hidden from `--help` by default."""
 
     @property
     def flag(self) -> str:
@@ -59,19 +62,26 @@ class Spec:
 
 
 def setting(default: object, **row: Any) -> Any:
-    """Declare a field of a settings class. `row` has fields of `Spec`, at least `group` and
-    `reason`. The type comes from the field's annotation."""
+    """Declare a dataclass field as a setting that users can configure.
+
+        port: int = setting(4000, group=SERVER, high=65535, reason="port of the HTTP API")
+
+    The keyword arguments are passed to `Spec`. Two are required: `group` is the heading in the
+    documentation, and `reason` is the help text.
+    """
     return dataclasses.field(default=default, metadata=row, repr=not row.get("secret"))
 
 
 def nested(table: type[T], prefix: str = "") -> T:
-    """Declare a field that holds another settings class. `prefix` is prepended to the names of that
-    class's settings."""
+    """Declare a dataclass field that holds a group of settings, defined by the dataclass `table`.
+    `prefix` is added to their public names: with "archive_", the field `schema` becomes the setting
+    `archive_schema`."""
     return dataclasses.field(default_factory=table, metadata={"table": table, "prefix": prefix})
 
 
 def specs(table: Any, prefix: str = "") -> Iterator[Spec]:
-    """Yield the settings of a settings class and its nested classes, in order of declaration."""
+    """Yield the definition of each setting declared in the dataclass `table`, including those in
+    nested dataclasses, in order of declaration."""
     for field in dataclasses.fields(table):
         if "table" in field.metadata:
             yield from specs(field.metadata["table"], field.metadata["prefix"])
@@ -89,8 +99,8 @@ def specs(table: Any, prefix: str = "") -> Iterator[Spec]:
 
 
 def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
-    """Instantiate a settings class and its nested classes from `values`, which are keyed by setting
-    name."""
+    """Create an instance of the settings dataclass `table`, including its nested dataclasses, from
+    a flat mapping of setting names to values. Missing settings keep their defaults."""
     given = {}
     for field in dataclasses.fields(typing.cast(Any, table)):
         if "table" in field.metadata:

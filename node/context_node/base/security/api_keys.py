@@ -1,19 +1,15 @@
-"""API keys: creation, storage and verification.
+"""Creates, stores and verifies API keys.
 
-A key has the form `cs_ID_SECRET`. Keys come from a file of hashed keys (JSON Lines, one key per
-line, mode 0600) or from the environment.
+A key has the form `cs_ID_SECRET`. Keys come from an environment variable or from the key file,
+which has one JSON object per line and mode 0600.
 
-Invariants:
-- The secret is shown once, at creation, and never written.
-- The file is replaced atomically (temporary file, fsync, rename, fsync of the directory), by one
-  process at a time. Readers see either the old or the new keys, and no change is lost.
-- An unreadable or invalid file never opens a node, and never removes the keys that were loaded
-  before.
+- The file holds only hashes. A secret is shown once, when its key is created.
+- The file is replaced atomically, by one process at a time, so no change is lost.
+- If the file becomes unreadable or invalid, the node keeps using the keys it has loaded.
 
-Secrets are hashed with SHA-256, not with bcrypt or argon2. Slow hashes protect passwords that
-people choose. These secrets have 256 random bits and cannot be guessed at any speed (NIST SP
-800-63B §5.1.1.2 requires slow hashing only for memorized secrets), and a slow hash would let
-unauthenticated requests consume the node's CPU.
+Secrets are hashed with SHA-256 rather than bcrypt or argon2. They have 256 random bits, so they
+cannot be guessed even with a fast hash (NIST SP 800-63B §5.1.1.2 requires slow hashes only for
+passwords). A slow hash would let unauthenticated requests use up the node's CPU.
 """
 
 import base64
@@ -54,7 +50,7 @@ class KeyFileError(Exception):
 
 
 class KeyNotFound(Exception):
-    """No key has this id."""
+    """Raised when the API key file has no key with the requested id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,10 +77,11 @@ def create_key(
     now: Callable[[], datetime] = utc_now,
     random: Callable[[int], bytes] = os.urandom,
 ) -> CreatedKey:
-    """Create a key and add it to the file, which is created if missing.
+    """Generate an API key and add its hash to the key file at `path`, creating the file if needed.
 
-    `random` must be cryptographically secure. Raises `KeyFileError`, or `ValueError` for an invalid
-    name, no scopes, or fields that `StoredKey` rejects.
+    `prefix` restricts the key to contexts whose ids start with it. `random` must be
+    cryptographically secure. Raises `ValueError` for invalid arguments, and `KeyFileError` if the
+    file cannot be read or written.
     """
     kept = tuple(scope for scope in Scope if scope in set(scopes))
     if not kept:
@@ -111,14 +108,15 @@ def create_key(
 
 
 def stored_key(key_id: str, name: str, scopes: Iterable[Scope], secret: str) -> StoredKey:
-    """Build the record of an API key, with its secret hashed and no creation time. This is for keys
-    that come from the environment or the cluster secret instead of the key file."""
+    """Build a `StoredKey` from a plain-text secret by hashing it. This is for API keys that are not
+    in the key file, such as those from an environment variable, so the creation time is left
+    empty."""
     return StoredKey(key_id, name, tuple(scopes), hashed(secret), "")
 
 
 def list_keys(path: Path) -> list[StoredKey]:
-    """Return all keys of the file in order of creation, including revoked ones. Empty if the file
-    is missing."""
+    """Return all API keys in the key file, including revoked ones, oldest first. Returns an empty
+    list if the file does not exist."""
     return read_keys(path) if path.exists() else []
 
 
@@ -138,11 +136,11 @@ def revoke_key(path: Path, key_id: str, *, now: Callable[[], datetime] = utc_now
 
 
 def keys_from_environment(entries: Iterable[str]) -> list[StoredKey]:
-    """Parse the keys of `CONTEXTSTORE_API_KEYS`: `cs_ID_SECRET`, or `cs_ID_SECRET=read+admin` with
-    scopes.
+    """Parse the API keys in the environment variable `CONTEXTSTORE_API_KEYS`. Each entry is a key,
+    optionally followed by its permissions: `cs_ID_SECRET=read+admin`.
 
-    Raises `ValueError`. The message gives the position of an invalid entry, not its text, because
-    an entry contains a secret.
+    Raises `ValueError` for an invalid entry. The error gives only the entry's position, to avoid
+    leaking the secret.
     """
     keys: dict[str, StoredKey] = {}
     for position, entry in enumerate(entries, start=1):
@@ -195,13 +193,11 @@ def read_keys(path: Path) -> list[StoredKey]:
 
 @contextmanager
 def one_writer(path: Path) -> Iterator[None]:
-    """Lock the key file for one writer, so that concurrent processes do not overwrite each other's
-    keys. Raises `KeyFileError`.
-
-    The lock is a separate, permanent file, because the key file itself is replaced.
-    """
+    """Hold an exclusive lock while changing the API key file, so that concurrent processes do not
+    overwrite each other's changes. Raises `KeyFileError`."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
+        # Lock a separate, permanent file, because each write replaces the key file itself.
         lock = os.open(
             path.with_name(path.name + ".lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
         )
@@ -234,12 +230,12 @@ exist. No secret has this hash."""
 
 
 class KeyRing(Reloadable):
-    """Verifies API keys. They come from a file, from the environment (`given`), and from the
-    cluster secret (`derived`). Call `refresh` when the derived keys change.
+    """Holds all the API keys that a node accepts, and verifies clients' keys against them.
 
-    Belongs to the event loop's thread; `verify` does no I/O. Call `reload_if_changed` about every
-    second and on SIGHUP, so that a revoked key stops working without a restart. Long-lived sessions
-    must check `current` again on each `on_change` callback.
+    Call `reload_if_changed` about every second and on SIGHUP, so that revoking a key needs no
+    restart. Long-lived connections should use `on_change` to check that their key is still valid.
+
+    Use this class only from the event loop's thread. Verifying a key does no I/O.
     """
 
     def __init__(
@@ -248,9 +244,14 @@ class KeyRing(Reloadable):
         given: Iterable[StoredKey] = (),
         derived: Callable[[], Iterable[StoredKey]] = tuple,
     ) -> None:
-        """Load the API keys from the file at `path`, and add the `given` and `derived` keys. An
-        unreadable or invalid file raises `KeyFileError`, so that a node never starts without its
-        keys."""
+        """Load the API keys that a node accepts.
+
+        Args:
+            path: The key file. If it is unreadable or invalid, `KeyFileError` is raised.
+            given: Keys from the environment.
+            derived: A function that returns the admin keys derived from the cluster secret.
+                Call `refresh` when its result changes.
+        """
         self._path = path
         self._given = {key.id: key for key in given}
         self._derived = derived
@@ -269,8 +270,8 @@ class KeyRing(Reloadable):
         return len(self.identities())
 
     def verify(self, header: str | None) -> Identity | None:
-        """Return the identity for an `Authorization` header, `Bearer cs_ID_SECRET`, or None if the
-        header is missing or invalid. The case of the scheme does not matter."""
+        """Verify an `Authorization: Bearer KEY` header, and return the API key's id, permissions
+        and limits. Returns None if the header is missing or the key is invalid."""
         if header is None:
             return None
         # Only valid headers are cached, so an attacker cannot fill the cache. The timing of a hash
@@ -287,8 +288,9 @@ class KeyRing(Reloadable):
         return identity
 
     def verify_key(self, plain: str) -> Identity | None:
-        """Return the identity for a key, or None if it is unknown, wrong or revoked. Takes the same
-        time for all keys of the same length."""
+        """Verify a plain-text API key, and return its id, permissions and limits. Returns None if
+        the key is invalid or revoked. The comparison takes constant time, to prevent timing
+        attacks."""
         match = KEY.fullmatch(plain)
         if match is None:
             return None
@@ -308,11 +310,11 @@ class KeyRing(Reloadable):
         return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
     def label(self, key_id: str) -> str:
-        """Return the Prometheus label for an API key. It is normally the key's id, because a name
-        could reveal one tenant to another.
+        """Return the value that identifies an API key in Prometheus labels.
 
-        A key that the Kubernetes operator manages is labelled with its name, so that its time
-        series continues when the key is rotated.
+        This is normally the key's id, because metrics are public and a key's name could identify a
+        tenant. Keys managed by the Kubernetes operator use their name instead, so that their time
+        series survive key rotation.
         """
         # Labels outlive their keys. Otherwise a series would lose the counts of a removed key, and
         # its counter would decrease.
@@ -343,8 +345,8 @@ class KeyRing(Reloadable):
         self.refresh()
 
     def refresh(self) -> None:
-        """Rebuild the set of keys from all sources, clear the cache, and run the `on_change`
-        callbacks."""
+        """Rebuild the table of accepted API keys after any of them has changed, and notify the
+        callbacks registered with `on_change`. This does not read the key file again."""
         derived = {key.id: key for key in self._derived()}
         self._keys = {**derived, **self._filed, **self._given}
         # Revoked keys count too, because their tenant may get a new key.

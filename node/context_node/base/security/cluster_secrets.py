@@ -1,10 +1,12 @@
-"""The shared secrets that authenticate the nodes of a cluster to each other.
+"""The shared secret with which the nodes of a cluster authenticate each other.
+
+The secret file normally has one line. While the secret is being rotated it has two, with the new
+secret first. If the file becomes invalid, the node keeps the secrets that it has loaded.
+
+A separate key is derived from the secret for each purpose:
 
     secrets = ClusterSecrets(Path("secret"))
-    secrets.keys(b"ctxp root")  # one key for each secret, newest first
-
-There is one secret, or two during a rotation. The file has one secret per line, newest first. An
-invalid file never replaces the current secrets.
+    secrets.keys(purpose=b"ctxp root")  # one key for each secret, newest first
 """
 
 import base64
@@ -41,21 +43,25 @@ class ClusterSecrets(Reloadable):
         return len(self._secrets)
 
     def keys(self, purpose: bytes) -> tuple[bytes, ...]:
-        """Derive a key of 32 bytes from each secret, newest first. `purpose` has at most 16 bytes.
-        Keys for different purposes reveal nothing about each other."""
+        """Derive a 32-byte cryptographic key from the cluster secret. While the secret is being
+        rotated, two keys are returned, the newer first.
+
+        `purpose` is a label of up to 16 bytes. Different labels give independent keys.
+        """
         return tuple(
             blake2b(secret, digest_size=32, person=purpose).digest() for secret in self._secrets
         )
 
     @property
     def names(self) -> tuple[str, ...]:
-        """A name of 8 hexadecimal digits for each secret, newest first. It identifies the secret
-        for administrators without revealing it."""
+        """An 8-digit hexadecimal fingerprint of each cluster secret, newest first. Fingerprints let
+        administrators tell secrets apart without seeing them."""
         return tuple(key[:4].hex() for key in self.keys(b"ctxp name"))
 
     def api_keys(self) -> list[StoredKey]:
-        """Derive an API key from each cluster secret. It has all scopes, because anyone with the
-        secret could join as a node and read everything anyway."""
+        """Return the built-in admin API keys, one derived from each cluster secret. They have all
+        permissions, because anyone who knows the secret could join as a node and read everything
+        anyway."""
         return [
             stored_key(key_id, "cluster secret", Scope, secret)
             for key_id, secret in self._derived()
@@ -67,7 +73,8 @@ class ClusterSecrets(Reloadable):
         return [plain_key(key_id, secret) for key_id, secret in self._derived()]
 
     def _derived(self) -> list[tuple[str, str]]:
-        """Derive the id and the secret part of an API key from each cluster secret."""
+        """Compute a built-in admin API key from each cluster secret. Each key is returned as the
+        (ID, SECRET) pair of the format `cs_ID_SECRET`."""
         return [
             (f"cluster-{name}", base64.urlsafe_b64encode(key).rstrip(b"=").decode())
             for name, key in zip(self.names, self.keys(b"ctxp api key"), strict=True)

@@ -22,7 +22,8 @@ class Reloadable(ABC):
         self.reload()
 
     def reload_if_changed(self) -> bool:
-        """Reload the files if they changed; returns whether they did."""
+        """Reload the credentials if their files have changed on disk. Returns True if they were
+        reloaded."""
         if list(map(fingerprint, self._paths)) == self._seen:
             return False
         self.reload()
@@ -38,7 +39,8 @@ class Reloadable(ABC):
 
     @abstractmethod
     def _load(self) -> None:
-        """Read the files, and use their content if it is valid."""
+        """Read and parse the credential files. If they are invalid, an implementation must raise an
+        error and keep the credentials that it already has."""
 
 
 class WatchedSecret:
@@ -71,9 +73,11 @@ class WatchedSecret:
 
 
 def replace_file(path: Path, content: bytes, like: os.stat_result | None = None) -> None:
-    """Replace a file atomically and durably. The new file has the owner and the permissions in
-    `like`, but is never world-readable. Without `like`, only its owner can read it. Raises
-    `OSError`."""
+    """Write `content` to `path` atomically and durably. Raises `OSError`.
+
+    By default, only the owner can read the new file. Pass an `os.stat` result as `like` to copy
+    another file's owner and permissions, though the new file is never world-readable.
+    """
     # mkstemp creates the file with mode 0600.
     handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
@@ -99,8 +103,8 @@ def replace_file(path: Path, content: bytes, like: os.stat_result | None = None)
 
 
 def fingerprint(path: Path) -> tuple[int, int, int] | None:
-    """Return a value that changes when the file is replaced or written; None if it is
-    inaccessible."""
+    """Return a file's (inode, modification time, size), for detecting changes to it. Returns None
+    if the file is missing or inaccessible."""
     try:
         status = path.stat()
     except OSError:

@@ -18,7 +18,8 @@ operator's keys by this value."""
 
 
 class Scope(StrEnum):
-    """A permission of a key. No scope includes another: a key lists every scope that it has."""
+    """A permission that an API key can have. Permissions are independent: for example, `admin` does
+    not imply `read`."""
 
     READ = "read"
     WRITE = "write"
@@ -45,12 +46,13 @@ class Identity:
 
 
 class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One line of the key file.
+    """An API key as it is saved in the key file, with a hash in place of its secret.
 
-    `hash` is `sha256:` and the hex digest of the secret's text. `created` and `revoked` are RFC
-    3339 in UTC. A revoked key stays in the file, so that lists still show its name.
+    `hash` has the form `sha256:HEX`. `created` and `revoked` are RFC 3339 timestamps in UTC. A
+    revoked key stays in the file, so that it can still be listed.
 
-    Raises `ValueError` for an invalid prefix or limit, and for a prefix with the scope `admin`.
+    Raises `ValueError` if a field is invalid, or if a key restricted to one tenant has the `admin`
+    permission.
     """
 
     id: str
@@ -63,10 +65,10 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
     """The key can access only contexts whose ids begin with this prefix. An empty prefix allows
     all."""
     requests_per_second: float | None = None
-    """The key's rate limit. None: unlimited."""
+    """The API key's rate limit, or None for no limit."""
     storage_bytes: int | None = None
-    """The storage quota for all contexts under `prefix`. Once it is reached, the key cannot add
-    data. None means unlimited."""
+    """The API key's storage quota, or None for no limit. Once the contexts that the key can access
+    total this many bytes, the key cannot add more data."""
 
     def __post_init__(self) -> None:
         if self.prefix and not PREFIX.fullmatch(self.prefix):

@@ -14,7 +14,8 @@ KEY_BYTES = 32
 
 
 def signing_key(data_dir: Path) -> bytes:
-    """Read the signing key from the data directory, or create it there. Raises `OSError`."""
+    """Return the key with which a standalone node signs browsers' short-lived access tokens. It is
+    generated and saved in `data_dir` on first use. Raises `OSError`."""
     path = data_dir / NAME
     if path.exists() and len(key := path.read_bytes()) == KEY_BYTES:
         return key

@@ -1,14 +1,10 @@
-"""The TLS contexts of one port of a node, from PEM files that are reloaded when they change.
+"""Builds a node's `SSLContext`s from PEM files, and reloads them when the files change.
 
-The port for other nodes has a CA file and uses mutual TLS. The port for clients has none: clients
-need no certificate, because they have API keys.
+Connections between nodes use mutual TLS. Clients of the HTTP API need no certificate, because they
+have API keys.
 
-Invariants: invalid files never replace valid ones, so a failed rotation does no harm. New files
-apply to every connection opened after the reload, also if a CA was removed. Open connections are
-not affected.
-
-The validity of a certificate is read from its DER encoding (RFC 5280, section 4.1). Python's `ssl`
-reports it only for certificates of peers, and a node does not need another library for two dates.
+A reload applies to all new connections, including the removal of a CA, and leaves open connections
+alone. If the new files are invalid, the old certificates stay in use.
 """
 
 import os
@@ -67,7 +63,8 @@ class Credentials(Reloadable):
     """The TLS context for connecting to other nodes. A reload replaces it, so read it again for
     each connection."""
     validity: Validity | None
-    """The validity period of the first certificate in the node's chain to expire."""
+    """The validity period of the node's TLS certificate. If an intermediate certificate expires
+    sooner, its period is given instead."""
 
     def __init__(self, files: TlsFiles) -> None:
         """Load the certificate, key and CAs. Missing or invalid files raise `TlsError`, so that a
@@ -93,6 +90,8 @@ class Credentials(Reloadable):
 
 
 def _validity(der: bytes) -> Validity:
+    # Parse the DER by hand (RFC 5280, section 4.1). Python's `ssl` reports dates only for a peer's
+    # certificate, and two dates do not justify another dependency.
     _, certificate = next(_elements(der))
     _, signed = next(_elements(certificate))
     fields = [content for tag, content in _elements(signed) if tag != EXPLICIT_VERSION]

@@ -1,9 +1,10 @@
-"""Structured logs: events with fields, as JSON or plain lines.
+"""Formats structured logs as JSON or as plain text.
+
+Log with the standard library, and pass an event name and any other fields in `extra`:
 
     logger.warning("lost the connection to node %d", node, extra={"event": "peer_lost", "shard": 3})
 
-Code logs with the standard library, and `extra` has the event's name and fields. In JSON, each
-event is one line. docs/reference/events.md lists the names. Never log message contents or keys.
+docs/reference/events.md lists the event names. Never log the contents of messages, or keys.
 """
 
 import logging
@@ -23,8 +24,9 @@ def extra_fields(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def log_unexpected(logger: logging.Logger, work: str, error: BaseException) -> None:
-    """Log an unexpected exception in `work`, such as "the archiver". Only its type and traceback
-    are logged, because its message may quote a URI or a conversation."""
+    """Log the type and traceback of an unexpected exception. `work` names the task that failed,
+    such as "the archiver". The exception's message is omitted, because it could contain a
+    connection URI or text from a chat."""
     logger.error(
         "unexpected error in %s: %s\n%s",
         work,
@@ -35,7 +37,8 @@ def log_unexpected(logger: logging.Logger, work: str, error: BaseException) -> N
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object per line: time, level, logger, event, then the fields."""
+    """Formats each log record as one line of JSON, with its time, level, logger, event name and any
+    `extra` fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         fields = extra_fields(record)
@@ -62,7 +65,8 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """One plain line: time, level, message, then `name=value` fields with the event last."""
+    """Formats each log record for a terminal, as its time, level and message followed by any
+    `extra` fields as `name=value`."""
 
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created).astimezone().strftime("%H:%M:%S")

@@ -21,9 +21,11 @@ class TracingError(Exception):
 
 
 def create_tracer(node_name: str, version: str) -> "Tracer | None":
-    """Create a tracer that exports by OTLP in a thread, and flushes when the process exits.
+    """Create an OpenTelemetry tracer, or return None if the `OTEL_*` environment variables do not
+    enable tracing.
 
-    Returns None unless an OTLP endpoint or the exporter `otlp` is set. Raises `TracingError`.
+    Spans are exported over OTLP by a background thread, and flushed when the process exits. Raises
+    `TracingError` if the variables are invalid or OpenTelemetry is not installed.
     """
     if not _is_configured():
         return None

@@ -1,5 +1,8 @@
-"""Handlers for answers that a model is still writing. They let one worker of the app lock a
-question (a lease), forward unsaved text to readers, and stop an answer."""
+"""HTTP handlers for answers that an LLM is still generating.
+
+An app uses them to relay the partial text to live readers, and to stop an answer. They also manage
+leases, the locks that keep two of the app's processes from answering the same question.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -29,12 +32,12 @@ routes = Routes("Answers", errors=WRITE_ERRORS)
 LEASE = CONTEXT + "/leases/{lease}"
 
 LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
-"""Maximum size of one JSON line in the request that uploads an answer's text while the model writes
-it. In the worst case, JSON escapes each character as 12 bytes."""
+"""An app streams an LLM's partial answer to the node as JSON Lines. This is the maximum size of one
+line. It allows 12 bytes for each character of text, the worst case of JSON escaping."""
 
 PIECE_INTERVAL_S = 0.02
-"""Minimum time between two reads from a request that uploads an answer's text while the model
-writes it. It limits the CPU time that one connection can use."""
+"""An app streams an LLM's partial answer to the node in one long request. The node reads from that
+request at most once in this many seconds, to limit the CPU time that it uses."""
 
 Result = TypeVar("Result")
 _SMALL_BODY: dict[str, Any] = {"is_body_optional": True, "body_bytes_max": lambda _: 1024}
@@ -45,10 +48,13 @@ _PIECE = msgspec.json.Decoder(Piece)
 async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBody) -> LeaseView:
     """Acquire the lease that lets one worker answer a question.
 
-    A lease is an expiring lock that keeps two processes of your app from answering the same
-    question. Choose its id as `TURN:WORKER`, where TURN identifies the question and WORKER the
-    process. If another worker holds the lease, the status is `lost`. An append can also acquire a
-    lease, with the header `Context-Lease`.
+    A lease is an expiring lock that keeps two processes of your app from answering the same user
+    message. You choose its id, in the form `TURN:WORKER`: TURN identifies the user message, and
+    WORKER your process.
+
+    If another process already holds the lease, the response has the status `lost`. To save a
+    request, you can instead send the id in the `Context-Lease` header when you append the user
+    message.
     """
     call.service.leases.check_level()
     return await call.service.leases.acquire_lease(context_id, lease, body.seq)
@@ -58,8 +64,9 @@ async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBo
 async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) -> LeaseView:
     """Renew a lease, and learn whether the answer has live readers or was stopped.
 
-    A lease is a worker's lock on answering a question. It expires 12 seconds after the worker last
-    renewed it or saved the answer. The unfinished answer is then marked as `abandoned`.
+    A lease is a lock that one process of your app holds while it generates an answer. It expires 12
+    seconds after the process last renewed it or saved the answer. The unfinished answer is then
+    marked as `abandoned`.
     """
     leases = call.service.leases
     leases.check_level()
@@ -76,8 +83,9 @@ async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) ->
 async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQuery) -> None:
     """Release a lease, so that the question can be asked again at once.
 
-    A lease is a worker's lock on answering a question. If the answer is unfinished, it is closed
-    and marked with the reason in `ending`, by default `abandoned`.
+    A lease is a lock that one process of your app holds while it generates an answer. If the answer
+    is unfinished, it is closed. The query parameter `ending` records why, and defaults to
+    `abandoned`.
     """
     call.service.leases.check_level()
     await call.service.leases.release_lease(context_id, lease, query.seq, query.ending)
@@ -96,7 +104,9 @@ async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQ
 async def send_live_text(call: Call, context_id: str) -> None:
     """Send the unsaved text of an answer to its live readers.
 
-    Keep the request open, and write one line of JSON for each piece. Nothing is stored.
+    While a model generates an answer, use this to show its newest text to the clients that are
+    following the chat. Keep the request open, and write one line of JSON for each update. This does
+    not save the answer.
     """
     check_content_type(call.request, (JSON_LINES, JSON))
     call.service.leases.check_level()
@@ -107,8 +117,9 @@ async def send_live_text(call: Call, context_id: str) -> None:
 async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopResponse:
     """Stop the answers that are being written.
 
-    Use this for a chat's stop button. The text so far is kept and marked as `stopped`. The worker
-    that streams an answer finds out when it renews its lease, its lock on the question.
+    Use this for a chat's stop button. The text so far is kept and marked as `stopped`. The process
+    that is generating an answer is told the next time it renews its lease (its lock on that
+    answer).
     """
     call.service.leases.check_level()
     return StopResponse(await call.service.leases.stop_answers(context_id, body.seq))

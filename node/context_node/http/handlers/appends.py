@@ -1,10 +1,11 @@
-"""Handlers that append messages to a context, or text to a message that is still streaming.
+"""HTTP handlers that append messages to a context, or text to a message that is still being
+generated.
 
-Every request with messages is read as an `Upload`, which replaces each file by a short placeholder,
-called a stub:
+Messages may contain base64-encoded files, which are stored separately. Before the JSON is parsed,
+each file is cut out and replaced with a short placeholder, called a stub:
 
     upload = await read_upload(call, context_id)
-    body = decode(upload.json)                       # It has stubs instead of files.
+    body = decode(upload.json)                       # JSON with stubs instead of files
     messages = await upload.read_messages(body.messages, ...)
     async with service.files.upload(context_id, upload.contents): ...
 """
@@ -74,8 +75,9 @@ from context_windows.window.items import SYSTEM_ROLES
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 
 REFERENCED_FILES_MAX = 4
-"""Limits a request whose messages refer to already stored files instead of uploading them again.
-Those files may total this many times the maximum size of one file."""
+"""New messages can refer to files that are already stored, instead of uploading them again. This
+limits the total size of the files referred to in one request, as a multiple of the maximum file
+size."""
 
 PAGE_MAX = 200
 """Maximum number of stored messages that an append sends back if the client asks for them with
@@ -93,9 +95,10 @@ async def append_messages(
 ) -> AppendResponse | web.Response:
     """Append one message, or several atomically.
 
-    201 means that the messages are in the fsynced log of a majority of the replicas, and applied.
-    An `Idempotency-Key` or message `id`s make retries safe. With `window`, the response has the
-    window after the append."""
+    A 201 response means that the messages are safely on the disks of a majority of the replicas,
+    and can be read. To make retries safe, send an `Idempotency-Key` header or give each message an
+    `id`. Set `window` in the body to get the updated window in the same response.
+    """
     service, limits = call.service, call.limits
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
@@ -114,7 +117,8 @@ async def append_messages(
             timeout_s = limits.request_timeout_s / 2
             step = await service.appends.step(context_id, operation, read, timeout_s)
     response = _response(call, step.appended, operation.batch, is_repaired)
-    # The page is read last, so that it shows all that the lease's former holder has written.
+    # Take the lease before reading the messages back, so that they include everything that its
+    # previous holder wrote.
     if lease is not None:
         response = await _with_lease(call, context_id, response, lease, messages[-1])
     if "return=representation" in call.request.headers.get("Prefer", "") and call.may_read:
@@ -161,10 +165,11 @@ def _operation(
 async def _with_lease(
     call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
 ) -> AppendResponse:
-    """Update the client's lease, its lock on answering a question, after an append. Returns the
-    response with the lease's status added.
+    """Update the client's lease after an append, and return `response` with the lease's status
+    added.
 
-    If the last appended message ends the answer, the lease is released. Otherwise it is acquired or
+    A lease is a lock that one process of an app holds while it generates an answer. If the `last`
+    appended message is a finished answer, the lease is released. Otherwise it is acquired or
     renewed.
     """
     leases = call.service.leases
@@ -182,8 +187,11 @@ async def _with_lease(
 async def _with_page(
     call: Call, context_id: str, response: AppendResponse, appended: Appended
 ) -> AppendResponse:
-    """Add the stored messages to an append's response, which saves the client a read (RFC 7240,
-    section 4.2). They are left out if they have files or cannot be read now."""
+    """Add the messages, as they were stored, to the response of an append request.
+
+    Clients ask for this with `Prefer: return=representation` (RFC 7240, section 4.2) to save a
+    second request. The response is returned unchanged if the messages have files or cannot be read.
+    """
     with suppress(ApiError):
         call.service.leases.check_level()
         page = await call.service.reads.page_at_leader(
@@ -216,9 +224,11 @@ async def _with_window(
 async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendResponse:
     """Add text to a message that is still streaming (deprecated).
 
-    Only the new text is sent, but the node does as much work as if the whole message were appended
-    again. A retry is safe. After 409, append the whole message. New apps should instead save the
-    message every few seconds, and send the text in between to `POST /v1/contexts/{id}/live`.
+    The request carries only the new text. A retry is safe. If the response is 409, append the whole
+    message instead.
+
+    Each call costs the node as much as saving the whole message. New apps should save the message
+    only every few seconds, and send the text in between to `POST /v1/contexts/{id}/live`.
     """
     # Half a surrogate pair is refused, not repaired: the next delta may have the other half.
     delta = Delta(
@@ -248,7 +258,8 @@ async def _new_messages(
 
 
 def _is_answer(message: NewMessage) -> bool:
-    """Whether a model or a tool has written a message."""
+    """Return whether a message comes from the model or a tool, rather than from the user or the
+    system prompt."""
     is_result = any(part_kind(part) == RESULT for part in message.parts)
     return is_result or message.role not in ("user", *SYSTEM_ROLES)
 
@@ -293,9 +304,13 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
 
 
 async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":
-    """Read a request body that contains messages, and separate their base64 files from the JSON.
-    With `context_id`, messages may also refer to files already stored in that context, which are
-    then loaded. Raises an `ApiError`."""
+    """Read a request body that contains messages, and separate their base64-encoded files from the
+    JSON. Raises an `ApiError` if the body is invalid.
+
+    If `context_id` is given, the messages may also refer to files already stored in that context.
+    Pass `is_replacement=True` if the messages will replace others in the window, as a summary does.
+    Their files are then kept inside the messages where possible.
+    """
     limits = call.limits
     check_content_type(call.request, (JSON,))
     try:
@@ -329,7 +344,8 @@ class Upload:
     def __init__(self, json: bytes, limits: HttpLimits, is_replacement: bool) -> None:
         self.json = json
         self.contents: dict[bytes, bytes] = {}
-        """The contents of the files in the messages parsed so far, by SHA-256 digest."""
+        """The attached files that must be stored along with the request's messages, keyed by
+        SHA-256 digest. This fills up as the messages are parsed."""
         self._limits = limits
         self._is_replacement = is_replacement
         self._found: dict[bytes, bytes] = {}
@@ -339,18 +355,19 @@ class Upload:
     async def read_messages(
         self, bodies: Sequence[msgspec.Raw], format: str | None, field: str
     ) -> list[NewMessage]:
-        """Parse and validate a batch of this body's messages, pausing regularly to let other
-        requests run."""
+        """Parse and validate a list of messages from the request, pausing regularly to let other
+        requests run. `field` is the name of the list in error messages."""
         return await in_slices(new_messages(bodies, format, field, self._limits, self.read_message))
 
     def read_message(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
-        """Parse and validate one message of the request, and add its attached files to `contents`.
-        Base64 that turns out to be no attachment, for example in a tool call's arguments, is
-        restored in the message and counts as text."""
+        """Parse and validate one message from the request, and collect its attached files in
+        `self.contents`. `field` is the name of the message in error messages."""
         limits = self._limits
         message = read_message(data, format, field, len(self.json), limits)
         if not self._found or not (stubs := self._stubs(json := bytes(data))):
             return message
+        # Some of the extracted base64 may not be an attachment, for example in a tool call's
+        # arguments. It is put back into the message and counts as text.
         inline, text_files = read_as_text(
             {"seq": None, "role": message.role, "parts": message.parts}
         )
@@ -368,8 +385,9 @@ class Upload:
         return msgspec.structs.replace(message, file_key=self._key) if files else message
 
     async def take_files(self) -> None:
-        """Extract the base64 files from `json`, and leave a placeholder for each. Raises
-        `TooLarge`."""
+        """Cut the base64-encoded files out of the request body (`self.json`), leaving a short
+        placeholder for each. Raises `TooLarge` if a file or the remaining JSON exceeds its size
+        limit."""
         data, end, limits = memoryview(self.json), 0, self._limits
         pieces: list[bytes | memoryview] = []
         for file in find_files(self.json, limits.batch_bytes_max):
@@ -385,8 +403,9 @@ class Upload:
             self.json = b"".join(pieces)
 
     async def resolve_references(self, service: Service, context_id: str) -> None:
-        """Load the stored files whose paths appear in `json`, and treat them as if they had been
-        uploaded. Raises an `ApiError`."""
+        """A message can attach an already stored file by giving its download path. Load all such
+        files, and treat them as if they had been uploaded in this request. Raises an `ApiError` if
+        one does not exist or they are too large."""
         body, references = await in_thread(_references, self.json, self._limits.json_depth_max)
         if not references:
             return
@@ -415,9 +434,12 @@ class Upload:
         self.json = msgspec.json.encode(body)
 
     def with_contents(self, json: bytes) -> bytes:
-        """Return `json` with each file placeholder replaced by the base64 that the client uploaded.
-        A dry run of a policy needs this, because it returns the client's messages without storing
-        their files."""
+        """Put this request's attached files back into `json` as base64, in place of the
+        placeholders that were substituted while parsing.
+
+        This is for responses that return the client's messages without storing them, such as a
+        policy preview.
+        """
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
     def _stub(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
@@ -472,7 +494,8 @@ def _references(json: bytes, depth_max: int) -> tuple[Any, list[tuple[FileField,
 
 
 def _size_with(json: bytes, stubs: Iterable[Stub], digests: set[bytes]) -> int:
-    """Return the size that a message would have with the files in `digests` inlined as base64."""
+    """Return how large a message's JSON would be if the files in `digests` were embedded as base64.
+    `stubs` are the short placeholders that currently stand for the message's files."""
     more = (stub.base64_chars - STUB_CHARS for stub in stubs if stub.digest in digests)
     return len(json) + sum(more)
 

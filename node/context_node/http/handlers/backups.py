@@ -48,7 +48,7 @@ restore_routes = Routes(
 
 @backup_routes.add("GET", BACKUP, ADMIN, errors=())
 async def get_backup_origin(call: Call) -> Origin:
-    """Show what a backup records about the cluster."""
+    """Show the details of this cluster that are saved with each backup."""
     return await call.service.backups.backup_origin()
 
 
@@ -71,7 +71,8 @@ async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
 async def note_backup(call: Call, body: BackupBody) -> None:
     """Record that a backup has finished.
 
-    `GET /v1/cluster` and the metrics report the most recent finished backup, by start time.
+    This lets `GET /v1/cluster` and the metrics report when the cluster was last backed up. If
+    backups overlap, they report the one that started last.
     """
     await call.service.backups.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
 
@@ -100,7 +101,7 @@ async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) 
 
 @restore_routes.add("DELETE", RESTORE, ADMIN, errors=())
 async def cancel_restore(call: Call) -> ClusterRestore:
-    """Cancel a restore that is not complete, and remove its contexts.
+    """Cancel an unfinished restore, and remove the contexts restored so far.
 
     Each call removes one batch of contexts, so repeat it until `is_running` is false for every
     shard in the response. A restore that has finished is not undone.
@@ -157,8 +158,9 @@ async def restore_context(
 ) -> None:
     """Restore part of an archived context (only for `contextstore archive restore`).
 
-    The context exists once its last part has arrived. The body has an internal binary format, which
-    may change between releases. A retry is safe.
+    A context from the Postgres archive is uploaded in one or more requests, and becomes visible
+    after the last one. The body has an internal binary format, which may change between releases. A
+    retry is safe.
     """
     await call.service.loads.restore_context(context_id, *body, call.actor("restore"))
 

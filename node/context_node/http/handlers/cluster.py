@@ -1,8 +1,9 @@
-"""Handlers for administering a cluster: they show its nodes, shards and API keys, and change its
-membership and leaders.
+"""HTTP handlers for administering a cluster. They show its nodes, shards and API keys, and change
+its membership and leaders.
 
-Every change is safe to retry. A change may carry an `epoch`, a fencing token: epochs older than the
-newest seen are rejected, so that a replaced controller cannot undo its successor's work.
+Every change is safe to retry. A request may include a fencing token called `epoch`, and is rejected
+if the cluster has already seen a higher one. This keeps an outdated controller process from undoing
+the work of its replacement.
 """
 
 import msgspec
@@ -79,8 +80,10 @@ async def get_node_policies(call: Call) -> NodePoliciesResponse:
 async def begin_cluster(call: Call, body: BeginBody) -> None:
     """Create a cluster on the node that receives the request.
 
-    For a node that was started with --join and waits for a cluster. Send this to one node only; the
-    others join it. Repeating it with the same id does nothing."""
+    Use this when all nodes were started with `--join` and are waiting for a cluster to exist. Send
+    the request to only one of them, and the others will join it. Repeating it with the same
+    `cluster_id` does nothing.
+    """
     _admin(call).begin_cluster(body.cluster_id)
 
 
@@ -106,8 +109,8 @@ async def change_cluster(call: Call, body: ClusterBody) -> None:
 async def change_node(call: Call, node: str, body: NodeBody) -> None:
     """Cordon, drain or remove a node.
 
-    `node` is the node's name or number. Setting `draining` returns at once, and rebalancing later
-    moves the node's replicas to other nodes.
+    `node` is the node's name or number. A request to drain the node returns immediately. Its
+    replicas are moved to other nodes afterwards, when the cluster rebalances.
     """
     admin = _admin(call)
     await admin.mark_node(admin.find_node(node), **msgspec.structs.asdict(body))
@@ -139,7 +142,9 @@ async def transfer_leader(call: Call, shard: int, body: LeaderBody) -> None:
 async def compare_replicas(call: Call, shard: int) -> ShardComparison:
     """Compare the replicas of a shard.
 
-    Each replica hashes its whole state directly after the same log entry. Writes continue."""
+    This checks that all replicas hold the same data. Each one hashes its data as of the same Raft
+    log entry. Writes are not blocked.
+    """
     return await _admin(call).compare(shard)
 
 

@@ -1,6 +1,7 @@
-"""Handlers for contexts and their metadata: create, change, show, list, delete, fork, restore.
+"""HTTP handlers that create, read, update, list, copy and delete contexts.
 
-Policies have the same settings as contexts, so their handlers use the checks in this file.
+This module also validates a context's settings. The handlers for policies reuse that validation,
+because policies have the same settings.
 """
 
 import re
@@ -91,8 +92,9 @@ async def get_context(call: Call, context_id: str, query: ReadQuery) -> ContextV
 async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> None:
     """Delete or purge a context.
 
-    A deleted context stays readable and rejects writes. `purge=true` permanently erases its history
-    and window."""
+    By default this is a soft delete: the context can still be read, but rejects writes. With
+    `purge=true`, its history and window are permanently erased.
+    """
     if query.purge:
         await call.service.writes.purge_context(context_id, call.actor())
     else:
@@ -171,9 +173,9 @@ async def switch_branch(
 ) -> ContextView:
     """Make another branch of the history the active one.
 
-    Editing a message or regenerating an answer gives a chat another branch. Reads, streams and
-    appends use the active branch. After a switch, the window is the one that the chosen branch last
-    had.
+    Editing a message or regenerating an answer creates an alternative version of a chat, called a
+    branch. Reads, streams and appends use the active branch. Switching to a branch also restores
+    the window that it had when it was last active.
     """
     options = body.if_version, body.if_seq, key
     match body.head, body.before, body.through:
@@ -189,8 +191,8 @@ async def switch_branch(
 
 
 async def _withheld(call: Call, view: ContextView, body: ContextBody) -> ContextView:
-    """Apply the request's `withheld_seq`, which keeps messages from being quoted in the user's
-    other chats. Returns the updated context."""
+    """Keep a context's messages up to `body.withheld_seq` from being quoted in the same user's
+    other chats, if the request sets that field. Returns the context's up-to-date description."""
     if not body.withheld_seq:
         return view
     await call.service.withholdings.withhold_turns({view.id: body.withheld_seq})
@@ -212,8 +214,9 @@ def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
 
 
 def call_settings(call: Call, body: CallBody) -> CallSettings | None:
-    """Parse the settings sent with an append or a window read. Returns None if there are none.
-    Raises an `ApiError`."""
+    """Parse the context settings, such as the model or token budget, that a client may include when
+    it appends messages or reads the window. Returns None if there are none, and raises an
+    `ApiError` if they are invalid."""
     if body.settings is None and body.settings_hash is None:
         return None
     given = None if body.settings is None else _settings(call, body.settings)
@@ -254,8 +257,13 @@ def valid_retention(given: str | None) -> str:
 
 
 def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> None:
-    """Raise `InvalidRequest` unless target < trigger. If `trigger_ratio` is omitted, the context's
-    own value is unknown here, so `target_ratio` is only compared with 1."""
+    """Raise `InvalidRequest` unless `target_ratio` is below `trigger_ratio`.
+
+    Both say how full a window is. Once it grows past `trigger_ratio`, it is shortened to
+    `target_ratio`.
+    """
+    # If the request omits `trigger_ratio`, the stored value is unknown here, so compare with the
+    # highest possible one.
     if target_ratio is not None and target_ratio >= (
         trigger_ratio if trigger_ratio is not None else 1.0
     ):
@@ -263,8 +271,12 @@ def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> Non
 
 
 def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
-    """Parse the `policy` field of a request. Raises `InvalidRequest` unless it has either a
-    strategy or a ref, and `Forbidden` if it names another tenant's policy."""
+    """Parse the `policy` field of a request, which either defines a policy inline (`strategy`) or
+    names a saved one (`ref`).
+
+    Raises `InvalidRequest` if it does both or neither, and `Forbidden` if the saved policy belongs
+    to another tenant.
+    """
     strategy = body.strategy
     if strategy is None and body.ref is None and body.recall is not None:
         strategy = DEFAULT_NAME
@@ -283,8 +295,8 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
 
 
 def recall_settings(given: Recall | None) -> Recall | None:
-    """Return a request's settings for recall, which brings relevant old messages back into the
-    window, with `when` defaulting to `auto`."""
+    """Fill in the default `when="auto"` in a request's recall settings, if it has any. Recall is
+    the feature that brings relevant old messages back into the window."""
     return given and msgspec.structs.replace(given, when=given.when or "auto")
 
 
@@ -309,8 +321,9 @@ def checked_patch(call: Call, body: PatchBody, key: str | None) -> PatchMetadata
 
 
 def shown_context(call: Call, view: ContextView) -> ContextView:
-    """Remove the metadata, preview, instructions and tools from a context if the API key lacks the
-    scope `read`. Otherwise a write-only key could read them with an empty write."""
+    """Remove the metadata, message preview, instructions and tools from a context's description if
+    the API key lacks read permission. Write requests return this description, so a write-only key
+    could otherwise read those fields."""
     if call.may_read:
         return view
     return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)

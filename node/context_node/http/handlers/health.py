@@ -83,7 +83,7 @@ async def get_runbook(call: Call) -> web.Response:
 
 @routes.add("GET", "/", None, content_type="text/html")
 async def get_console(call: Call) -> web.Response:
-    """The console: conversations and their windows, in a browser."""
+    """Show the web console, for browsing conversations and their windows."""
     return await _page(CONSOLE, "require-trusted-types-for 'script'", "trusted-types dompurify")
 
 

@@ -1,12 +1,14 @@
-"""Sends the files of messages to clients: as downloads, inline as base64, or as references.
+"""Sends the files attached to messages to clients: as downloads, as base64 inside JSON, or as
+download paths.
 
-A stored message has a placeholder, called a stub, for each file (see `file_stubs`). A random *file
-key* in the message tells real stubs from text that looks like one. Neither may reach a client, so
-every response with stored messages passes through here. `keys` always means the file keys of those
-messages.
+Files are stored apart from their messages, which hold a placeholder (a *stub*) for each. So that
+users cannot forge placeholders, each one contains a random string that is also saved in the
+message. These strings are called *file keys*, and are the `keys` parameter throughout this module.
+Every response with stored messages passes through here, because clients must see neither
+placeholders nor file keys.
 
-Users choose the contents and media types of files, so a download must never run as a page or script
-of this origin. Types that browsers could run are sent as `application/octet-stream`.
+Uploaded files are untrusted. Any type that a browser could run as a page or script is served as
+`application/octet-stream`.
 """
 
 import asyncio
@@ -103,9 +105,11 @@ async def get_file(call: Call, context_id: str, digest: bytes) -> web.StreamResp
 
 
 def byte_range(header: str, size: int) -> tuple[int, int] | None:
-    """Parse a `Range` header into [start, stop). The range is empty if it lies outside the file.
-    Returns None for a header to ignore, which is invalid or has several ranges (RFC 9110, section
-    14.2)."""
+    """Parse a `Range` header for a file of `size` bytes into (start, stop), with `stop` exclusive.
+
+    If the range lies outside the file, then start >= stop. Returns None if the header is invalid or
+    has several ranges, in which case it should be ignored (RFC 9110, section 14.2).
+    """
     match = _RANGE.match(header)
     if match is None or not any(match.groups()):
         return None
@@ -157,26 +161,29 @@ async def _send_file(
 
 
 def window_keys(preview: TrialResult) -> set[str]:
-    """Return the file keys in the window that a dry run of a policy produced. A file key is the
-    random string that marks the placeholders for a stored message's attached files."""
+    """Return the markers needed to find the attached files in the window of a policy preview.
+
+    A stored message holds a placeholder for each attached file. The placeholders are recognized by
+    a random marker string that is saved with the message.
+    """
     if preview.window is UNSET or not may_have_files(preview.window):
         return set()
     return file_keys(map(bytes, _window(preview.window).messages))
 
 
 def with_window(preview: TrialResult) -> TrialResult:
-    """Return the result of a policy's dry run with its window, which is already JSON, wrapped so
-    that the response does not encode it twice."""
+    """Prepare the result of a policy preview for JSON encoding. Its window is already encoded, so
+    this wraps it in `msgspec.Raw` to keep it from being encoded twice."""
     window = preview.window and pre_encoded(preview.window)
     return msgspec.structs.replace(preview, window=window)
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
-    """Return the keys needed to find file placeholders in a message's metadata, given as the JSON
-    `{"seq", "metadata"}`.
+    """Return the markers needed to find any files embedded in a message's metadata. `json` is an
+    object with the message's `seq` and `metadata`.
 
-    Agent frameworks may put files in metadata. Each is stored as a placeholder that is marked with
-    a random key, which this reads from the stored message.
+    Embedded files are stored separately and replaced with placeholders. These are recognized by a
+    random marker string, which this function reads from the stored message.
     """
     if SIGN.encode() not in json:
         return set()
@@ -185,8 +192,12 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
 
 
 def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> Page:
-    """Shorten a page until its inline files fit `PAGE_FILE_BYTES_MAX`. It keeps its first messages,
-    or its last ones if `is_from_end`."""
+    """Shorten a page of messages so that their attached files total at most `PAGE_FILE_BYTES_MAX`
+    as base64.
+
+    The first messages are kept, or the last ones if `is_from_end` is true. `keys` are the marker
+    strings that identify file placeholders in the messages.
+    """
     messages = page.messages
     ordered = messages[::-1] if is_from_end else messages
     sizes = list(accumulate(inline_bytes(body, keys) for body in ordered))
@@ -207,8 +218,11 @@ def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> 
 async def media_response(
     call: Call, context_id: str, json: bytes, keys: Collection[str], media: str = "inline"
 ) -> web.Response:
-    """Build a response from JSON that contains stored messages. Their attached files are included
-    as base64 if `media` is "inline", or as download paths if it is "reference"."""
+    """Build a response from JSON that contains stored messages, filling in their attached files.
+
+    Stored messages hold only placeholders for files, identified by the marker strings in `keys`.
+    Each placeholder becomes base64 if `media` is "inline", or a download path if it is "reference".
+    """
     if keys:
         json = await json_for_clients(json, keys, context_id, media)
         if inline_bytes(json, keys):
@@ -219,8 +233,11 @@ async def media_response(
 async def window_with_files(
     call: Call, context_id: str, pieces: Sequence[bytes], keys: Collection[str]
 ) -> web.Response:
-    """Build a response from the chunks of a window's JSON, with the messages' attached files
-    included as base64. Raises an `ApiError` if a file cannot be read."""
+    """Build the response for a window, with its messages' attached files embedded as base64.
+
+    `pieces` is the window's JSON in chunks. It holds placeholders for the files, identified by the
+    marker strings in `keys`. Raises an `ApiError` if a file cannot be read.
+    """
     if not (keys and any(inline_bytes(piece, keys) for piece in pieces)):
         return call.respond_in_pieces(pieces)
     return await inline_response(call, [(context_id, piece) for piece in pieces], keys)
@@ -229,12 +246,13 @@ async def window_with_files(
 async def inline_response(
     call: Call, pieces: Sequence[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
-    """Build a response that streams JSON, and replaces the placeholder of each attached file by the
-    file's base64. Raises an `ApiError` if a file cannot be read.
+    """Stream JSON that contains stored messages, embedding their attached files as base64. Raises
+    an `ApiError` if a file cannot be read.
 
-    `pieces` are pairs of a context id and a chunk of JSON. `keys` are the random strings that mark
-    the placeholders. The caller must already have removed the message fields that hold those
-    strings.
+    Args:
+        pieces: The JSON as (context id, chunk) pairs, with a placeholder for each file. Internal
+            fields must already have been removed, as `json_for_clients` does.
+        keys: The marker strings that identify the placeholders.
     """
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
@@ -248,9 +266,16 @@ async def exported(
     media: str,
     has_omitted: bool = False,
 ) -> AsyncIterator[bytes]:
-    """Yield a context's history as JSON Lines in `format`, with its files. A chunk may end within a
-    line."""
-    # An export can last long, so its chunk and the files that it reads ahead count as its memory.
+    """Export a context's messages as JSON Lines, in chunks that may end in the middle of a line.
+
+    Args:
+        has_all: Include inactive branches, such as the old version of an edited message.
+        format: The message format, such as "openai".
+        media: "inline" to embed attached files as base64, or "reference" for download paths.
+        has_omitted: Fill any gaps in the seqs with empty placeholder messages.
+    """
+    # An export can take a long time, so count its current chunk and prefetched files towards the
+    # client's memory limit.
     await wait_to_hold(COPIES * EXPORT_BYTES)
     async for chunk in service.reads.export(context_id, has_all, has_omitted):
         hold_body(held := COPIES * len(chunk))
@@ -271,8 +296,12 @@ async def exported(
 
 
 def message_as(message: bytes, format: str) -> bytes:
-    """Convert a stored message to an SDK's format. Returns the JSON `{"seq", "messages"}`, plus
-    `revision` if the message was saved repeatedly while it streamed."""
+    """Convert one stored message to an SDK's format, such as "openai".
+
+    Returns a JSON object with the message's `seq` and a list `messages`, since the conversion may
+    split it into several. A message that was saved repeatedly while being generated also has a
+    `revision` number.
+    """
     return msgspec.json.encode(shown(msgspec.json.decode(message), format))
 
 
@@ -285,11 +314,12 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 async def json_for_clients(
     json: bytes, keys: Collection[str], context_id: str, media: str
 ) -> bytes:
-    """Prepare the JSON of stored messages for a client, by removing the internal fields that
-    identify the placeholders of attached files.
+    """Remove the internal fields about attached files from stored messages, before they are sent to
+    a client.
 
-    If `media` is "reference", each placeholder becomes a download path. Otherwise the caller must
-    still replace the placeholders by base64.
+    The messages hold a placeholder for each file, identified by the marker strings in `keys`. If
+    `media` is "reference", the placeholders become download paths. Otherwise they are left for the
+    caller to replace with base64.
     """
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:

@@ -77,7 +77,7 @@ _PATCH: dict[str, Any] = {
 
 @routes.add("GET", CONTEXT + "/messages", READ, PATH, returns=AnyPage)
 async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Response:
-    """Page through the history."""
+    """List a context's messages, one page at a time."""
     call.check_page_limit(query.limit)
     from_seq, is_descending = _page_start(query)
     branch = _shown_branch(query)
@@ -141,11 +141,13 @@ async def erase_message_by_id(call: Call, context_id: str, message_id: str) -> E
 
 @routes.add("DELETE", BY_SEQ, WRITE, PATH, errors=(404, 422))
 async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse:
-    """Erase a message for good.
+    """Permanently erase a message.
 
-    An empty tombstone keeps its seq. Its text is removed from all windows, from summaries and from
-    the Postgres archive, and its files are erased too. Contexts that were forked from this one keep
-    their copies, and the response lists them. A retry is safe.
+    An empty placeholder remains at the message's seq. The text and attached files are erased
+    everywhere, including windows, summaries and the Postgres archive. A retry is safe.
+
+    Copies of this context (forks) are not changed. The response lists them, so that you can erase
+    the message there too.
     """
     return await _erase(call, context_id, seq)
 
@@ -220,7 +222,10 @@ async def clear_context(
 ) -> VersionResponse:
     """Hide all messages up to a point from the model.
 
-    The system messages at the beginning stay. `through: 0` undoes it."""
+    This gives the chat a fresh start without deleting its history. `through` is the last message to
+    hide, and `through: 0` makes the messages visible again. System messages at the start of the
+    chat are not hidden.
+    """
     return VersionResponse((await call.service.writes.clear(context_id, body.through, key)).version)
 
 
@@ -269,10 +274,11 @@ def _page_start(query: PageQuery) -> tuple[int | None, bool]:
 
 
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
-    """Redact messages that a model wants to read from another chat of the same user.
+    """Redact messages from one of a user's chats, so that they can be shown to the model in another
+    of that user's chats.
 
-    Secrets are masked, and tool results that quote chat history are replaced by a note. `before` is
-    the text that precedes the messages, in case a secret begins there.
+    Secrets such as API keys are masked, and tool results that quote earlier chat history are left
+    out. `before` is the text preceding the messages, needed to detect a secret that starts there.
     """
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]
@@ -288,8 +294,12 @@ def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
 
 
 def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
-    """Return which branch of an edited chat to read: the seq in the query's `through`, or else its
-    `branch`, such as "active". Raises `InvalidRequest` if both are given."""
+    """Return which branch of a chat a request wants to read. A chat has several branches if
+    messages were edited or regenerated.
+
+    The result is either the seq of a message on the branch (`query.through`), or a keyword such as
+    "active" (`query.branch`). Raises `InvalidRequest` if both are given.
+    """
     if query.through is not None and query.branch != "active":
         raise InvalidRequest("Give either through or branch, not both.", field="through")
     return query.through or query.branch
@@ -332,8 +342,11 @@ async def send_lines(
 async def _page_response(
     call: Call, context_id: str, page: Page, query: PageQuery | TailQuery, is_from_end: bool
 ) -> web.Response:
-    """Build the response for a page of history. If its files are too large, the page keeps its
-    first messages, or its last ones if `is_from_end`."""
+    """Build the response for a page of messages, in the format that `query` asks for.
+
+    If the attached files are too large for one response, the page is shortened. It keeps its first
+    messages, or its last ones if `is_from_end` is true.
+    """
     keys = file_keys(page.messages)
     if keys and query.media == "inline":
         page = with_fitting_files(page, keys, is_from_end)
@@ -342,7 +355,8 @@ async def _page_response(
 
 
 def encode_page(page: Page, format: str) -> bytes:
-    """Encode a page of history as JSON in `format`. Files remain placeholders."""
+    """Encode a page of stored messages as a JSON response body, in a message format such as
+    "openai". Attached files are not loaded, so the caller must still replace their placeholders."""
     # Messages are stored as JSON, so a page in the format `parts` only joins them.
     messages = b"[%b]" % b",".join(page.messages)
     siblings = {str(seq): seqs for seq, seqs in page.siblings.items()}
@@ -366,6 +380,7 @@ def encode_page(page: Page, format: str) -> bytes:
 async def _patch(call: Call, context_id: str, seq: int, patch: PatchMetadata) -> web.Response:
     metadata = await call.service.writes.patch_message_metadata(context_id, seq, patch)
     if not call.may_read:
+        # Otherwise a write-only key could read the metadata.
         metadata = b"{}"  # It is content, and an empty patch would return it.
     json = msgspec.json.encode(MessageMetadataResponse(seq, pre_encoded(metadata)))
     keys = await metadata_keys(call.service, context_id, json)

@@ -1,6 +1,7 @@
-"""Handlers for policies: put, show, list and delete named ones, and try one on a conversation.
+"""HTTP handlers that save, show, list and delete named policies, and that preview a policy's effect
+on a conversation.
 
-The service validates the `config` of a strategy before it writes anything.
+A policy's `config` field is validated by the service layer rather than here.
 """
 
 from typing import Any
@@ -97,7 +98,9 @@ async def delete_policy(call: Call, name: str) -> None:
 async def preview_policy(call: Call) -> web.Response:
     """Try a policy on a stored or given conversation.
 
-    Replays the conversation message by message. Writes nothing."""
+    This is a dry run that shows the window that the policy would produce. It replays the
+    conversation one message at a time, and changes nothing.
+    """
     limits = call.limits
     upload = await read_upload(call, None)
     body = parsing.decode(upload.json, _PREVIEW, limits.json_depth_max)

@@ -56,9 +56,11 @@ _KEPT_PROFILES = (
 async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     """Permanently erase all contexts of a user.
 
-    The facts remembered about the user (the profile) are erased too, unless other contexts still
-    use them. One request erases about 1,000 contexts, and 202 means that more are left. A retry is
-    safe. The API key needs the scopes `read` and `write`.
+    Select the contexts by id `prefix`, by `metadata`, or by both. The facts remembered about the
+    user are erased too, unless other contexts still use them.
+
+    One request erases about 1,000 contexts. If the status is 202, repeat the request with the
+    returned cursor. A retry is safe. The API key needs the scopes `read` and `write`.
     """
     auth.require(call.identity, Scope.READ, "An erasure by prefix or metadata")
     details = call.request[DETAILS]
@@ -68,7 +70,8 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         for name, value in body.metadata.items()
     }
     selector = _selector(call, body.prefix, metadata)
-    # With the cursor of a dry run, an erasure would skip contexts and still end as complete.
+    # Tie the cursor to the selector and to `dry_run`. Continuing from a dry run's cursor would skip
+    # contexts and still report the erasure as complete.
     check = subject_hash(f"{details.subject} {body.dry_run}")[:8]
     start = FIRST_PAGE if body.cursor is None else _page_start(body.cursor, check)
     if body.dry_run:
@@ -98,8 +101,9 @@ async def export_contexts(
 ) -> web.StreamResponse:
     """Stream all contexts of a user as JSON Lines.
 
-    Each line is one context, as `contextstore import` reads it. Give `prefix`,
-    `metadata.KEY=VALUE`, or both."""
+    Select the contexts by id `prefix`, by `metadata.KEY=VALUE`, or by both. Each line holds one
+    context, in the format that `contextstore import` accepts.
+    """
     selector, details = _selector(call, query.prefix, filters), call.request[DETAILS]
 
     async def lines() -> AsyncIterator[bytes]:
@@ -121,8 +125,8 @@ async def export_contexts(
 async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
     """List erasures and administrative calls, the newest first.
 
-    An admin key sees all events. A tenant's API key needs only the scope `read`, and sees the
-    events that its tenant's keys caused.
+    An admin key sees the whole audit trail. A tenant's key with the scope `read` sees only the
+    actions taken with that tenant's keys.
     """
     if query.context_id:
         auth.check_context(call.identity, query.context_id)
@@ -141,8 +145,12 @@ async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
 
 
 def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
-    """Validate the prefix and metadata that select a user's contexts, and add their hash to the
-    audit event. Raises `InvalidRequest` or `Forbidden`."""
+    """Build the filter that selects which contexts to erase or export, from an id prefix and
+    metadata values.
+
+    A hash of the filter is saved for the audit trail. Raises `InvalidRequest` if the filter is
+    empty or malformed, and `Forbidden` if the API key may not access the prefix.
+    """
     if not prefix and not metadata:
         raise InvalidRequest(
             "Give a prefix or metadata; without either, all contexts would be selected.",
@@ -184,8 +192,11 @@ def _page_start(cursor: str, check: str) -> PageStart:
 
 
 async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncIterator[bytes]:
-    """Yield one context with all its messages as a single line of JSON, in chunks. Yields nothing
-    if the context was permanently deleted after the export listed it."""
+    """Export one context and all its messages as a single line of JSON, yielded in chunks.
+
+    Yields nothing if the context has been permanently deleted. `incarnation` distinguishes it from
+    any newer context that reuses its id.
+    """
     try:
         view = await call.service.reads.get_context(context_id)
         chunks = exported(call.service, context_id, True, "parts", "inline")

@@ -17,9 +17,10 @@ routes = Routes("Profiles", errors=WRITE_ERRORS)
 async def get_profile(call: Call, query: ProfileQuery, filters: dict[str, str]) -> Profile:
     """List what is remembered about a user.
 
-    The window of each new chat of the user begins with these facts. Identify the user by one of
-    their contexts (`context`), or by the metadata field that the policy's `recall.scope` names,
-    such as `metadata.user=42`.
+    These facts are shown to the model at the start of each of the user's new chats. To identify the
+    user, pass the id of one of their chats as `context`, or a metadata filter such as
+    `metadata.user=42`. The filter must use the field by which the policy groups a user's chats
+    (`recall.scope`).
     """
     profile_id = (await _scope(call, query, filters))[0].profile_id
     return Profile(profile_id, await call.service.profiles.entries(profile_id), PROFILE_CHARS_MAX)
@@ -33,10 +34,14 @@ async def remember(
 ) -> ProfileEntry:
     """Remember a fact about a user, or correct earlier facts.
 
-    The fact becomes an entry of the user's profile. Give `context` to record which chat it came
-    from. With `replaces`, the new entry takes over the sources of the old entries, and those
-    passages are no longer quoted in the user's other chats, so that an outdated fact does not
-    return. A retry is safe. The API key needs the scopes `read` and `write`.
+    The fact is added to the user's profile, which is shared by all of their chats. Pass `context`
+    to record which chat it came from.
+
+    To correct earlier facts, list them in `replaces`. The messages that they came from are then no
+    longer quoted in the user's other chats, so that the model does not learn the outdated facts
+    again. Those messages are recorded as sources of the new fact.
+
+    A retry is safe. The API key needs the scopes `read` and `write`.
     """
     auth.require(call.identity, READ, "A change of a profile")
     if not (text := " ".join(body.text.split())):
@@ -51,10 +56,14 @@ async def remember(
 async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, str]) -> None:
     """Forget a fact about a user.
 
-    The entry is erased from the user's profile and from all windows. So that the fact does not
-    return, the user's other chats can no longer quote the chats that it came from, up to the end of
-    the turn in which it was saved. The same applies to the chat `context`, if given, up to its
-    current turn.
+    The fact is erased from the user's profile and from all windows.
+
+    A window can quote the same user's other chats, which could bring the fact back. To prevent
+    that, the chats that the fact came from are no longer quoted, up to and including the exchange
+    in which it was saved.
+
+    The user's request to forget may itself repeat the fact. Pass the id of the chat with that
+    request as `context`, to stop its messages so far from being quoted too.
     """
     scope, asking = await _scope(call, query, filters)
     await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())

@@ -1,11 +1,10 @@
 """Streams a context's events, such as new messages, over WebSocket or Server-Sent Events.
 
-A stream fetches events (frames) only when the node has memory for them, and writes large events and
-their files in chunks. If the client stops reading, the stream stops fetching, and is closed after
+To limit memory use, a stream fetches events (`Frame`s) only when the node has room for them, and
+writes large ones in chunks. If the client stops reading, the stream pauses, and is closed after
 `stream_write_timeout_s`.
 
-A stream always releases its resources when it ends, and tells a connected client why, unless a
-server-sent event is half written. Only events with a seq have an `id:`.
+When a stream ends, it releases its resources and, if possible, tells the client why.
 """
 
 import asyncio
@@ -42,7 +41,8 @@ routes = Routes("Streams")
 POLL_S = 2.0
 """Interval at which an idle stream checks that its client is still connected."""
 MISSING_POLL_S = 1.0
-"""Interval at which a stream looks for a context that does not exist yet."""
+"""A client may open an event stream before its context is created. The stream then checks at this
+interval, in seconds, whether the context exists."""
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
@@ -52,8 +52,8 @@ COPIES = 3
 message is held three times: as stored, in the client's format, and as chunks."""
 
 Send = Callable[[bytes, bool], Awaitable[None]]
-"""A function that writes one piece of a stream event, and waits while the socket is full. The flag
-marks the last piece."""
+"""The type of `send(chunk, is_last)`, which writes one chunk of an event to a streaming client. It
+waits while the socket's buffer is full. `is_last` is true for the event's final chunk."""
 Envelope = Callable[[Frame | None], tuple[bytes, bytes]]
 """A function that returns the WebSocket or SSE framing for a stream event: the bytes to write
 before and after its data. Pass None to get a heartbeat."""
@@ -71,12 +71,18 @@ before and after its data. Pass None to get a heartbeat."""
     is_waiting=True,
 )
 async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web.StreamResponse:
-    """Follow a context: replay from a cursor, then live.
+    """Follow a context's changes live.
 
-    A WebSocket, or Server-Sent Events with `Accept: text/event-stream`. Events: message, metadata,
-    context, compaction, erased, tombstoned, purged, gap, heartbeat, closing. With a `format`, the
-    data of a message is `{seq, messages}`. Browsers authenticate with the subprotocols
-    `contextstore.v1` and `contextstore.bearer.KEY`, or with a ticket."""
+    The stream first sends the stored messages after the seq `cursor`, and then each change as it
+    happens. Open it as a WebSocket, or send `Accept: text/event-stream` for Server-Sent Events.
+
+    The event types are message, metadata, context, compaction, erased, tombstoned, purged, gap,
+    heartbeat and closing. If you choose a `format`, each message event has the data `{seq,
+    messages}`.
+
+    A browser can authenticate with the WebSocket subprotocols `contextstore.v1` and
+    `contextstore.bearer.KEY`, or with a token from `POST /v1/contexts/{id}/stream-ticket`.
+    """
     request = call.request
     cursor = _cursor(request, query)
     is_websocket = request.headers.get("Upgrade", "").lower() == "websocket"
@@ -115,12 +121,12 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
 
 
 class _Source:
-    """Supplies the events of one live stream, converted to the client's format and with their
-    files. If the stream was opened with a temporary token (a ticket), it ends when the token runs
-    out.
+    """Fetches the events for one client that is following a context live, and converts them to the
+    format that the client asked for.
 
-    If the context does not exist yet, the stream waits for it, because a web page may connect to a
-    new chat before its first message.
+    If the context does not exist yet, this waits for it, because a web page may connect to a new
+    chat before its first message. If the client authenticated with a temporary token, the events
+    stop when that access expires.
     """
 
     def __init__(
@@ -167,8 +173,9 @@ class _Source:
         return frame
 
     async def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
-        """Yield an event's data in pieces, in the client's format and with its files. Raises an
-        `ApiError` if a file cannot be read."""
+        """Yield the JSON payload of a stream event in chunks. Messages are converted to the format
+        that the client asked for, and their attached files are filled in. Raises an `ApiError` if a
+        file cannot be read."""
         data, keys = frame.data, set[str]()
         if frame.event == "metadata":
             keys = await metadata_keys(self._service, self._context_id, data)
@@ -207,9 +214,11 @@ class _Source:
         return frame
 
     async def _check_incarnation(self) -> None:
-        """Check that the stream's access token (its ticket) belongs to this very context, and not
-        to an erased one that had the same id. Raises `ContextNotFound` otherwise, or if the context
-        is missing."""
+        """If this stream was opened with a temporary access token, check that the context for which
+        the token was issued still exists.
+
+        Raises `ContextNotFound` if it does not, even if a new context has reused its id.
+        """
         if self._ticket is None:
             return
         present = await _incarnation(self._service, self._context_id)
@@ -367,8 +376,9 @@ async def _write(source: _Source, frame: Frame | None, send: Send, envelope: Env
 
 
 def websocket_envelope(frame: Frame | None) -> tuple[bytes, bytes]:
-    """Return the bytes before and after an event's data in the WebSocket message `{"event", "seq"?,
-    "data"}`."""
+    """Return the (prefix, suffix) that wrap an event's JSON payload into a WebSocket message such
+    as `{"event": "message", "seq": 7, "data": PAYLOAD}`. If `frame` is None, they form a
+    heartbeat."""
     if frame is None:
         return b'{"event":"heartbeat"', b"}"
     position = b"" if frame.seq is None else b'"seq":%d,' % frame.seq
@@ -387,10 +397,14 @@ def websocket_fragment(opcode: WSMsgType, payload: bytes, is_last: bool) -> byte
 
 
 def sse_envelope(ids: EventIds, frame: Frame | None) -> tuple[bytes, bytes]:
-    """Return the bytes before and after the data of a server-sent event
-    (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
+    """Return the (prefix, suffix) that wrap an event's JSON payload into a server-sent event. If
+    `frame` is None, they form a heartbeat.
+
+    See https://html.spec.whatwg.org/multipage/server-sent-events.html for the format.
+    """
     if frame is None:
         return ids.heartbeat(), b""
     is_branch = frame.event == "branch"
+    # Only events with a seq get an `id:`, since a client can resume only at a seq.
     position = b"" if frame.seq is None else b"id: %b\n" % ids.for_seq(frame.seq, is_branch)
     return b"%bevent: %b\ndata: " % (position, frame.event.encode()), b"\n\n"

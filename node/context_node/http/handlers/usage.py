@@ -23,7 +23,7 @@ ROWS_MAX = 100
 
 @routes.add("GET", "/v1/usage", READ, HANDLER)
 async def get_usage(call: Call, query: UsageQuery) -> UsageResponse:
-    """Sum the tokens that models have billed, by day, by model and by key.
+    """Report the token usage of model calls, by day, by model and by API key.
 
     A tenant's API key sees only that tenant's usage.
     """
@@ -46,7 +46,8 @@ async def get_usage(call: Call, query: UsageQuery) -> UsageResponse:
 async def add_usage(call: Call, body: CallUsageBody, key: str | None) -> None:
     """Record the usage of a model call whose answer you do not append.
 
-    The usage of an appended message is counted already.
+    This adds the call's token counts to the usage report. Counts that you send with an appended
+    message are recorded automatically.
     """
     usage = parse_usage(body.usage, {"model": body.model or UNKNOWN_MODEL}, "body")
     if usage is None:

@@ -46,8 +46,8 @@ _COMPACT = msgspec.json.Decoder(CompactBody)
 async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Response:
     """Read the window, the input for the model.
 
-    Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. If you have kept
-    an earlier window, name it in `base` to get only the changes.
+    Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. A client that has
+    cached an earlier window can use the `base` parameter to receive only what has changed.
     """
     window = await call.service.windows.window(context_id, _read(call, query))
     return await _window_response(call, context_id, query, window)
@@ -67,8 +67,9 @@ async def get_window_for_settings(
 ) -> web.Response:
     """Read the window, using the settings in the request.
 
-    It is safe to repeat. Applying settings that differ from the current ones also needs the scope
-    `write`.
+    This works like the GET request, but the body can give settings such as the model or token
+    budget. If they differ from the context's current settings, the API key also needs the scope
+    `write`. A retry is safe.
     """
     if query.at_version is not None:
         raise InvalidRequest("An earlier window has no settings; use GET.", field="at_version")
@@ -156,7 +157,8 @@ async def report_usage(
 ) -> ContextView:
     """Report the provider's token count for a window.
 
-    The node uses it to correct its estimates for later windows.
+    After you send a window to a model, pass on the `usage` from the provider's response. The node
+    uses it to estimate the token counts of later windows more accurately.
     """
     try:
         counted = input_tokens(body.usage)

@@ -1,1 +1,2 @@
-"""The types of bodies and query parameters, and their parsers."""
+"""The types of the HTTP API's requests and responses, and the code that parses requests into
+them."""

@@ -1,8 +1,8 @@
-"""The bodies of requests.
+"""The types of the HTTP API's request bodies.
 
-The same types validate bodies and generate the OpenAPI document; the docstrings of types and
-fields are its descriptions. Unknown fields are rejected, and `null` is the same as an omitted
-field, except where it removes a setting.
+These types validate incoming JSON, and their docstrings are published in the OpenAPI document.
+Unknown fields are rejected. Sending `null` is the same as omitting a field, except for a few
+settings, such as `retention`, where it removes the setting.
 """
 
 from typing import Annotated
@@ -50,9 +50,13 @@ Total = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The policy that decides what a full window leaves out. Give either `ref`, the name of a
-    stored policy, or a `strategy` with its `config`. Without `ref`, you can add `recall`, which
-    brings relevant old messages back; the strategy then defaults to `auto`."""
+    """The policy that decides what to leave out when a chat no longer fits in its window.
+
+    Either name a saved policy in `ref`, or define one inline with `strategy` and `config`.
+
+    An inline policy can also set `recall`, which brings relevant old messages back into the window.
+    If you set only `recall`, the strategy is `auto`.
+    """
 
     strategy: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
     config: JsonObject | None = None
@@ -61,26 +65,28 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings for one request, such as the model and the token budget. Omitted fields come from
-    the context. If the request creates the context, the context keeps these settings.
+    """Settings, such as the model and the token budget, that override a context's own for one
+    request.
 
-    `instructions` (the system prompt) and `tools` are part of each window and count against its
-    budget; `null` selects those of the named policy. Two fields always have a lasting effect:
-    `retention`, and `default_metadata`, which adds the metadata fields that the context lacks.
+    If the request creates the context, they are saved as its settings. Two fields are saved even
+    for an existing context: `retention`, and `default_metadata` (values for missing metadata keys).
+
+    `instructions` (the system prompt) and `tools` are included in the window and count towards its
+    token budget. Set them to `null` to use the ones from the context's policy.
     """
 
     token_budget: Budget | None = None
     trigger_ratio: Ratio | None = None
-    """Compaction starts when the messages fill more than this share of the tokens available to
-    them."""
+    """How full the window may get before the policy shortens it, as a fraction of the tokens
+    available for messages."""
     target_ratio: Ratio | None = None
-    """Compaction shrinks the messages to at most this share of the tokens available to them. Must
-    be less than `trigger_ratio`."""
+    """How full the window may be after the policy has shortened it, as a fraction of the tokens
+    available for messages. Must be less than `trigger_ratio`."""
     policy: PolicyBody | None = None
     tokenizer: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
-    """The model that gets the windows. It decides `token_budget` and `tokenizer`, unless these are
-    set."""
+    """The name of the model that you send the window to, such as `gpt-5.2`. It determines the
+    defaults for `token_budget` and `tokenizer`."""
     model_family: ModelFamily | None = None
     default_metadata: MetadataObject | None = None
     instructions: Instructions | UnsetType | None = UNSET
@@ -89,10 +95,15 @@ class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ContextBody(SettingsBody, frozen=True):
-    """The configuration of a context. Omitted fields keep their values. In a new context they get
-    the cluster's defaults. `instructions` and `tools` count against the budget and come with each
-    window; `null` removes them, so that those of the named policy apply. `metadata` replaces the
-    metadata; `default_metadata` only adds the fields that it lacks."""
+    """The settings with which to create or update a context. Omitted fields are left unchanged, or
+    get the cluster's defaults if the context is new.
+
+    `instructions` (the system prompt) and `tools` are included in every window and count towards
+    its token budget. Set them to `null` to use the ones from the context's policy.
+
+    `metadata` replaces all of the context's metadata, whereas `default_metadata` only adds missing
+    keys.
+    """
 
     metadata: MetadataObject | None = None
     recount: bool | None = None
@@ -101,13 +112,13 @@ class ContextBody(SettingsBody, frozen=True):
     """Remove the context's own `token_budget`, `trigger_ratio` and `target_ratio`, so that its
     policy's values apply."""
     withheld_seq: Count | None = None
-    """Keep this chat's earlier messages from being quoted in the user's other chats. It covers
-    everything up to the end of the question and answer that contain this seq, and cannot be undone.
-    Imports use it to restore an exported value."""
+    """Keep this chat's messages up to this seq from being quoted in the same user's other chats. If
+    the seq is in the middle of a question and its answer, both are covered in full. This cannot be
+    undone. Exports include this field so that importing them preserves the restriction."""
 
 
 class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings to use for this request's window."""
+    """Settings, such as the model and token budget, to apply to the window for this request."""
 
     settings: SettingsBody | None = None
     settings_hash: SettingsHash | None = None
@@ -128,19 +139,21 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
 
 
 class AppendBody(CallBody, frozen=True):
-    """The messages to append: either `message`, or `messages` for an atomic batch. `settings` are
-    applied first.
+    """A request to append one `message`, or a list of `messages` atomically. Any `settings` take
+    effect before the messages are added.
 
-    By default the messages go at the end of the chat. To edit or regenerate a message, name it in
-    `replaces`, or name the message to continue from in `parent` (0 for the beginning). Both take a
-    seq or a message id, and keep the old messages on another branch.
+    Messages normally go at the end of the chat. To edit or regenerate an earlier message, give its
+    seq or id in `replaces`. To continue from an earlier message, give its seq or id in `parent` (0
+    for the start of the chat). In both cases, the superseded messages are kept as an inactive
+    branch of the chat.
     """
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
     messages: Batch | None = None
     if_version: Version | None = None
     if_seq: Count | None = None
-    """Append only if the context's `last_seq` has this value."""
+    """Append only if the context's newest message has this seq. Use it to detect concurrent
+    writes."""
     window_version: Count | None = None
     """The `version` of the window that was sent to the model. It is stored with the appended
     assistant messages, so that you can later look up what the model saw."""
@@ -150,10 +163,17 @@ class AppendBody(CallBody, frozen=True):
 
 
 class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects which branch of an edited chat becomes active. Give a seq or message id in one of
-    three fields: `head` ends the branch at that message, `before` ends it just before that message,
-    and `through` continues to that message's newest descendant. If given, `if_seq` must equal the
-    context's `last_seq`."""
+    """A request to switch to another branch of a chat. Branches are the alternative versions
+    created by editing or regenerating messages.
+
+    Give a message's seq or id in exactly one of these fields:
+
+    - `head`: the chat will end with that message.
+    - `before`: the chat will end just before that message.
+    - `through`: the chat will follow the newest branch that contains that message.
+
+    If you set `if_seq`, the request succeeds only if the context's newest message has that seq.
+    """
 
     head: MessageName | None = None
     before: MessageName | None = None
@@ -170,8 +190,12 @@ class ClearBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request for a lease, the lock that lets only one worker answer a question. `seq` is the seq
-    of the question, or of the newest message that answers it."""
+    """A request for a lease, a lock that keeps two processes of your app from answering the same
+    user message.
+
+    Set `seq` to the seq of that user message. If part of the answer is already stored, use the seq
+    of the answer's newest message instead.
+    """
 
     seq: Count = 0
 
@@ -184,9 +208,14 @@ class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """New text for the streaming message `id`. `base_version` is the `version` that its last save
-    returned. `open: false` finishes the message. `window_version` is the version of the window that
-    the model answered."""
+    """A request to add text to a message that is still being generated.
+
+    - `id`: the id of the message.
+    - `base_version`: the `version` from the response to the message's previous save.
+    - `changes`: the text to add.
+    - `open`: set it to `false` to mark the message as complete.
+    - `window_version`: the version of the window that was sent to the model.
+    """
 
     id: MessageId
     base_version: Version
@@ -196,18 +225,18 @@ class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fals
 
 
 class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A new context that begins with the history of another one."""
+    """A request to copy a context's history into a new context, called a fork."""
 
     seq: Count | None = None
-    """The seq of the last message to copy into the new context. By default the whole active branch
-    is copied."""
+    """The seq of the last message to copy into the new context. By default, the chat is copied up
+    to its current end."""
     id: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """The id of the fork. By default one is generated."""
+    """The id of the new context. By default one is generated."""
     prefix: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """The text with which the new context's generated id begins. The default is the id prefix to
-    which the API key is restricted."""
+    """A prefix for the new context's generated id, such as `acme:`. For a tenant's API key, it
+    defaults to the tenant's prefix."""
     metadata: MetadataObject | None = None
-    """The metadata of the fork. By default it is copied from the original context."""
+    """The metadata of the new context. By default it is copied from the original."""
 
 
 class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -217,10 +246,11 @@ class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class UsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The provider's token count for a window."""
+    """A report of how many tokens the LLM provider counted in a window. The node uses it to correct
+    its own estimates."""
 
     usage: JsonObject
-    """`usage` of the provider's response, or `{"input_tokens": N}`."""
+    """The `usage` object from the LLM provider's response, or just `{"input_tokens": N}`."""
     used_tokens: Tokens | None = None
     """The store's own token count (`used_tokens`) for the window that was sent to the model, to
     compare with the provider's count. By default the current window's count is used."""
@@ -238,16 +268,21 @@ class CallUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The provider's token counts for one model call."""
 
     usage: JsonObject
-    """`usage` of the provider's response."""
+    """The `usage` object from the LLM provider's response, with its token counts."""
     model: Annotated[str, Meta(max_length=200)] | None = None
     left_out_tokens: Annotated[int, Meta(ge=0, le=COUNT_MAX)] = 0
-    """The number of tokens in the history that the window left out."""
+    """How many tokens of chat history were not sent in this model call, because the window left
+    them out."""
 
 
 class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to replace messages in the window with the messages in `replacement`, such as your
-    own summary. Select the old messages with `covers` or `through_seq`; by default the whole window
-    is replaced. Alternatively, `rebuild` builds the window again from the history."""
+    """A request to replace messages in the window, typically with your own summary of them.
+
+    Put the new messages in `replacement`. By default they replace the whole window. To replace only
+    some messages, give a range of seqs in `covers`, or the last seq in `through_seq`.
+
+    To recompute the window from the stored history instead, send `rebuild: true`.
+    """
 
     replacement: (
         Annotated[list[msgspec.Raw], Meta(extra_json_schema={"x-items": MESSAGE})] | None
@@ -256,19 +291,21 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The messages to replace, as [from_seq, to_seq], inclusive."""
     through_seq: Seq | None = None
     replace_system: bool | None = None
-    """Let the system messages in `replacement` replace the window's leading system messages.
-    Otherwise they become user messages. Cannot be combined with `covers`."""
+    """Whether system messages in `replacement` should replace the system messages at the start of
+    the window. By default, the existing ones stay and the new ones are converted to user messages.
+    Cannot be combined with `covers`."""
     if_version: Version | None = None
     if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
-    """Compact only if the context still has this `incarnation`, which changes when a context is
-    purged and its id is reused."""
+    """Apply the request only if the context's `incarnation` field still has this value. This guards
+    against changing a new context that has reused the id of a permanently deleted one."""
     rebuild: bool | None = None
-    """Build the window again from the history."""
+    """Discard the current window, and compute a new one from the stored messages."""
 
 
 class NamedPolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A named policy. Contexts refer to it with `policy.ref`. They get its `instructions` and
-    `tools` unless they have their own."""
+    """A policy that is saved under a name, so that many contexts can share it. A context selects it
+    by setting `policy.ref` to that name. The policy's `instructions` and `tools` apply to contexts
+    that have none of their own."""
 
     strategy: Annotated[str, Meta(min_length=1, max_length=64)]
     config: JsonObject | None = None
@@ -299,9 +336,11 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     instructions: Instructions | None = None
     tools: Tools | None = None
     include_window: bool | None = None
-    """Also return the final window under both the current and the new settings."""
+    """Whether the preview should include two windows for comparison: one built with the current
+    settings, and one with the proposed settings."""
     format: Format | None = None
-    """The format of the returned windows. Only allowed with `messages`."""
+    """The message format of the windows in the preview, such as `openai`. Allowed only if the
+    conversation is given as `messages` rather than as a stored context."""
 
 
 class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -18,8 +18,8 @@ Format = Annotated[
         extra_json_schema={"enum": list(FORMATS)},
     ),
 ]
-"""The name of a message format, such as `openai`. It is a plain string that `check_format`
-validates, so that the error can list the valid names."""
+"""The name of a message format, such as `openai`. It is a string rather than an enum, so that we
+can validate it ourselves and list the valid names in the error."""
 Branches = Annotated[
     Literal["active", "visible", "all"],
     Meta(
@@ -53,13 +53,15 @@ class NoQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     consistency: Literal["linearizable", "local"] = "linearizable"
     min_version: Count | None = None
-    """With `consistency=local`, the node reads its own replica, which may lag. It then waits until
-    the context has at least this version."""
+    """The oldest version of the context that you will accept. Use it with `consistency=local`,
+    which reads from a replica that may be out of date. The node waits for its replica to reach this
+    version."""
 
     @property
     def local(self) -> int | None:
-        """The context version that this node's replica must have reached, if the client allows a
-        possibly stale local read. None if the read must be linearizable."""
+        """None if the client wants a linearizable read. Otherwise this node may answer from its own
+        replica, and the value is the oldest version of the context that the client accepts (0 for
+        any)."""
         return (self.min_version or 0) if self.consistency == "local" else None
 
 
@@ -70,32 +72,36 @@ class MessageQuery(ReadQuery, frozen=True):
 
 class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     create: bool = False
-    """Create a missing context, with the `settings` of the request or the cluster's defaults."""
+    """Create the context if it does not exist. It gets the `settings` in the request, or else the
+    cluster's defaults."""
     unless_answer: bool = False
-    """Ignore `create` if the first message is from a model or a tool, so that a late answer does
-    not recreate an erased chat."""
+    """Do not create a missing context, even with `create=true`, if the first appended message is
+    from a model or a tool. This keeps a late answer from recreating a chat that has just been
+    erased."""
     format: Format | None = None
     """The SDK format of the messages. By default it is detected from their shape."""
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     """The model to set if this request creates the context."""
     model_family: ModelFamily | None = None
     recall: bool | None = None
-    """Whether to search for old messages that are relevant to the new question, and quote them in
-    the window. By default the policy decides."""
+    """Whether to search for older messages that are relevant to the appended user message, and
+    quote them in the window. By default the policy decides."""
 
 
 class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ending: Interruption | None = None
-    """Why the answer was not finished. The reason is stored with the partial answer, or in an empty
-    message if no text was saved."""
+    """The reason why the model's answer was interrupted. It is saved with the partial answer. If
+    there is no partial answer, an empty message is added to hold the reason."""
     seq: Count = 0
-    """The seq of the question, or of the newest message that answers it."""
+    """The seq of the user message that was being answered. If part of the answer is already stored,
+    give the seq of the answer's newest message instead."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     check_key: bool = True
-    """Whether to check that the nodes have the secret key that the policy names for its summary
-    model or webhook. Use `false` to store the policy before that key is deployed."""
+    """A policy can name a secret key for calling a summarization model or webhook. By default, the
+    policy is rejected if the nodes do not have that key. Use `false` to save the policy before the
+    key is deployed."""
 
 
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -113,7 +119,8 @@ class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     status: Literal["active", "tombstoned", "any"] = "active"
     attention: Literal["over_budget", "failing_summaries", "poor_cache"] | None = None
-    """Only contexts with this problem."""
+    """List only the contexts that have this problem: a window over its token budget, summaries that
+    are failing, or poor use of the prompt cache."""
     order: Literal["id", "-last_message_at", "-updated_at"] = "id"
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
     """Maximum number of contexts."""
@@ -133,9 +140,9 @@ class PageQuery(MessageQuery, frozen=True):
     branch: Branches = "active"
     through: Through | None = None
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """The id of another chat of the same user, to read instead of this one. The request fails
-    unless the policy's `recall.scope` links the two chats, so it is safe to pass an id that a model
-    has chosen. Hidden messages are left out."""
+    """The id of another chat to read instead of this one. This is for tools that let a model look
+    up a user's earlier chats. Both chats must belong to the same user, according to the metadata
+    field that the policy names in `recall.scope`. Messages hidden from the model are left out."""
 
 
 class TailQuery(MessageQuery, frozen=True):
@@ -152,18 +159,22 @@ class WindowQuery(MessageQuery, frozen=True):
     if_version: Count | None = None
     """Respond with 409 unless the window has this version."""
     at_version: Count | None = None
-    """The window as it was at this version: what a model saw then."""
+    """Return the window as it was at this earlier version, for example to see what the model was
+    sent at that time."""
     nearest: Literal["earlier", "later"] | None = None
-    """If `at_version` is no longer available, read the nearest earlier or later version instead."""
+    """What to do if the past window requested with `at_version` is no longer available: return the
+    nearest `earlier` or `later` version instead."""
     explain: bool = False
     """Add the field `explanation`, which says for each message whether the window kept, changed or
     dropped it, and why."""
     segments: bool = True
-    """Whether to list which ranges of the history the window covers. With `false`, `segments` is
-    empty, and `omitted` skips messages that were never in the window. That keeps responses small in
-    chats with many edits or hidden messages."""
+    """Whether the response's `segments` field should list the ranges of seqs that the window
+    covers. Use `false` to keep responses small in chats with many edits or hidden messages. The
+    response's list of left-out content (`omitted`) then also skips messages that were never in the
+    window."""
     cache_marks: bool = True
-    """With `false`, the node adds no prompt cache breakpoints. Your own are kept."""
+    """Whether the node adds prompt cache breakpoints to the window. Breakpoints that you set
+    yourself are kept either way."""
     model: Annotated[str, Meta(max_length=200)] | None = None
     """The model that will get the window. If its token limit is lower than that of the context's
     model, the window is shortened to fit."""
@@ -179,14 +190,14 @@ class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Format = "parts"
     media: Media = "inline"
     omitted: bool = False
-    """Whether to fill gaps in the seqs with empty placeholder messages. A forked context has such
-    gaps where messages of the original were not copied."""
+    """Whether to export an empty placeholder message for each missing seq. Seqs can be missing if
+    the context was created by copying only some of another context's messages."""
 
 
 class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cursor: Annotated[int, Meta(ge=-1, le=SEQ_MAX)] = 0
-    """The last seq that the client has seen; -1 starts at the current end. `Last-Event-ID`
-    overrides it."""
+    """Start the stream after the message with this seq. Use 0 for the whole history, or -1 for new
+    events only. The `Last-Event-ID` header overrides this."""
     format: Format = "parts"
     media: Media = "inline"
     ticket: Annotated[str, Meta(max_length=512)] | None = None
@@ -200,9 +211,9 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     branch: Branches = "active"
     through: Through | None = None
     scope: bool = False
-    """Also search the same user's other chats, as defined by the policy's `recall.scope`. This is
-    meant for a model's searches, so hidden messages are skipped, and the question that it is
-    answering ranks last."""
+    """Also search the same user's other chats. The policy's `recall.scope` names the metadata field
+    that identifies the user. This option is meant for a search tool that a model calls, so it skips
+    messages hidden from the model and ranks the user's current question last."""
 
 
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

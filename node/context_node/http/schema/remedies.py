@@ -26,8 +26,12 @@ _shape_of = cache(inspect.type_info)
 
 
 def with_remedy(problem: str, expected: Any, what: str = "field") -> InvalidRequest:
-    """Convert msgspec's validation message for the type `expected` to an `InvalidRequest` with a
-    hint. `what` is `field` or `parameter`."""
+    """Turn a msgspec validation error into an `InvalidRequest` with a helpful hint, such as "Did
+    you mean token_budget?".
+
+    `problem` is msgspec's message, and `expected` is the type that was being decoded. `what` is the
+    word to use for the invalid input: "field" or "parameter".
+    """
     error = invalid_value(problem, what=what)
     path = str(error.details["field"])
     *outer, name = re.sub(r"\[\d+\]", "", path).split(".")
@@ -71,7 +75,8 @@ def _values(shape: inspect.Type | None) -> list[str]:
 
 
 def _options(shape: inspect.Type | None) -> list[inspect.Type | None]:
-    """Unwrap annotations, collections and unions, and return the types inside them."""
+    """Return the basic types inside a msgspec type description. For example, `list[A] | B` gives
+    the descriptions of `A` and `B`."""
     if isinstance(shape, inspect.Metadata):
         return _options(shape.type)
     if isinstance(shape, inspect.CollectionType):

@@ -1,7 +1,8 @@
-"""The bodies of responses, and the fields of an exported context as `contextstore import` reads
-them.
+"""The types of the HTTP API's response bodies, whose docstrings are published in the OpenAPI
+document.
 
-The OpenAPI document has these types, with their docstrings as descriptions."""
+This module also chooses which fields of a context are included in an export.
+"""
 
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal
@@ -52,9 +53,10 @@ class AppendResponse(msgspec.Struct, frozen=True):
 
     - `first_seq` and `last_seq`: a batch was appended.
     - `token_budget` and `tokenizer`: the request had `create=true`.
-    - `window`: the request asked for the window. `window_error` replaces it if that read failed.
-    - `forced`: the window was full before a summary arrived, so the node dropped messages from it.
-    - `repaired`: a text had half a UTF-16 surrogate pair, which was replaced by U+FFFD.
+    - `window`: the request asked for the window.
+    - `window_error`: the append succeeded, but the requested window could not be read.
+    - `forced`: the window overflowed while waiting for a summary, so messages were dropped from it.
+    - `repaired`: invalid Unicode (a lone surrogate) in a message was replaced with U+FFFD.
     """
 
     seq: Seq
@@ -70,24 +72,25 @@ class AppendResponse(msgspec.Struct, frozen=True):
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     window_error: "Problem | UnsetType" = UNSET
     lease: LeaseStatus | UnsetType = UNSET
-    """The status of the lease, the lock on answering a question, that the request named in its
-    `Context-Lease` header. It is missing if the messages were appended but the lease could not be
-    updated."""
+    """The status of the lease named in the request's `Context-Lease` header. A lease is a lock that
+    keeps two processes of your app from answering the same question. The field is absent if the
+    append succeeded but the lease could not be updated."""
     page: "MessagesResponse | UnsetType" = UNSET
-    """The appended messages as they were stored, and any later messages on any branch. Ask for them
-    with `Prefer: return=representation`. The field is missing if the messages have files or cannot
-    be read now."""
+    """The appended messages as they were stored, followed by any newer messages. Send `Prefer:
+    return=representation` to get this field. It is absent if the messages have attached files or
+    could not be read."""
 
 
 class StopResponse(msgspec.Struct, frozen=True):
-    """The number of answers that were stopped."""
+    """The result of a request to stop generating. `stopped` is the number of unfinished model
+    answers that were stopped."""
 
     stopped: Count
 
 
 class VersionResponse(msgspec.Struct, frozen=True):
-    """The version of the window after a change. `repaired` means that half a surrogate pair in a
-    text was replaced by U+FFFD."""
+    """The window's new version number after a change. `repaired` is present if invalid Unicode (a
+    lone surrogate) in the request was replaced with U+FFFD."""
 
     version: Version
     repaired: Literal[True] | UnsetType = UNSET
@@ -124,16 +127,17 @@ class Message(msgspec.Struct, frozen=True):
     erased: Erased | UnsetType = UNSET
     hidden: Hidden | UnsetType = UNSET
     live: bool | UnsetType = UNSET
-    """Only in streams: the message has text that is not saved yet."""
+    """True if the message is still being generated and includes text that has not been saved yet.
+    This field appears only in event streams."""
 
 
 class ErasedResponse(msgspec.Struct, frozen=True):
     """The result of erasing a message.
 
-    `forks` lists the contexts that were forked from this one and may still have a copy.
-    `forks_complete` is false if there may be more, because the list was too long, a shard was
-    unavailable, or the API key lacks the scope `read`. `also_erased` has the seqs of tool results
-    that quoted the message and were erased with it.
+    - `forks`: the ids of contexts that were copied from this one, and may still have the message.
+    - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
+      shard is unavailable, or the API key lacks the scope `read`.
+    - `also_erased`: the seqs of tool results that were erased too, because they quoted the message.
     """
 
     seq: Seq
@@ -144,10 +148,14 @@ class ErasedResponse(msgspec.Struct, frozen=True):
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):
-    """A page of messages. To get older messages, pass `previous` as `before_seq`; to get newer
-    ones, pass `next` as `after_seq`. Each is null if there are no more. `last_seq` is the context's
-    newest message. `head_seq` is the last message of the active branch, which differs if the user
-    has switched back to an earlier version of the chat."""
+    """A page of messages.
+
+    - `previous`: pass it as `before_seq` to get older messages. Null if there are none.
+    - `next`: pass it as `after_seq` to get newer messages. Null if there are none.
+    - `last_seq`: the seq of the context's newest message.
+    - `head_seq`: the seq at which the chat currently ends. It differs from `last_seq` if the user
+      has switched back to an earlier version of an edited chat.
+    """
 
     messages: list[Message]
     last_seq: Count
@@ -182,7 +190,8 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
 
     messages: list[JsonObject]
     seqs: list[Seq]
-    """For each item of `messages`, the seq of the first stored message that it came from."""
+    """The seq of each entry in `messages`, in the same order. If the format merges several stored
+    messages into one entry, the first one's seq is given."""
     metadata: dict[str, JsonObject]
     """The metadata of each message that has any, by seq."""
     last_seq: Count
@@ -191,7 +200,7 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     head_seq: Count
     siblings: Siblings
     times: dict[str, Timestamp]
-    """By seq, when each message was written."""
+    """The time at which each message was stored, keyed by seq."""
     erased: list[Seq] | UnsetType = UNSET
     """The seqs of this page's messages that were permanently erased, if there are any."""
     hidden: list[Seq] | UnsetType = UNSET
@@ -199,9 +208,14 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
 
 
 class WindowItem(msgspec.Struct, frozen=True):
-    """A message in the window. `seq` is null if it is not a message of the history, but one of
-    these: a summary (`covers` has the seqs that it replaces), a stand-in for a missing tool result,
-    or a quotation of old messages (marked by `metadata.recalled`)."""
+    """A message in the window.
+
+    Most come straight from the chat's history. `seq` is null for these three kinds, which do not:
+
+    - A summary of older messages, whose seqs are given in `covers`.
+    - A placeholder for a missing tool result.
+    - A quotation of relevant old messages, marked by `metadata.recalled`.
+    """
 
     seq: Seq | None
     role: str
@@ -233,10 +247,15 @@ class WindowResponse(WindowMetadata, frozen=True, kw_only=True):
 
 
 class Omission(msgspec.Struct, frozen=True):
-    """One difference between the stored chat and what the model gets, such as a file left out
-    because the format does not support it. `seq` is the affected message, and `part` is the index
-    in its content, or null for the whole message. If `setting` is present, `part` is an index in
-    the instructions or tools instead."""
+    """Describes content that was left out of the window or changed, such as a file that the
+    requested format does not support.
+
+    `seq` identifies the affected message. `part` is an index into that message's content, or null
+    for the whole message.
+
+    If the content belongs to the context's instructions or tools instead, `setting` says which, and
+    `part` is an index into those.
+    """
 
     seq: Seq | None
     part: Count | None
@@ -257,13 +276,18 @@ class WaitingCall(msgspec.Struct, frozen=True):
 
 
 class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
-    """The window as arguments for a provider's SDK, with facts such as its token count. It is ready
-    to send if no tool result is missing (`waits_for` is empty) and the last message is not the
-    assistant's (`ends_with`)."""
+    """The window, converted to the request arguments of an LLM provider's SDK, plus details such as
+    its token count.
+
+    Check two fields before sending it to the model. `waits_for` lists the tool calls that still
+    need a result, and should be empty. `ends_with` is the role of the last message, and should not
+    be `assistant`.
+    """
 
     omitted: list[Omission]
     waits_for: list[str]
-    """The ids of the tool calls that have no result yet, spelled as in this window's messages."""
+    """The ids of the tool calls that have no result yet. They match the ids used in this response's
+    messages."""
     waiting_calls: list[WaitingCall]
     """The tool calls at the end of the window that have no result yet."""
     ends_with: Literal["user", "assistant", "system", ""]
@@ -298,9 +322,15 @@ class TicketResponse(msgspec.Struct, frozen=True):
 
 
 class ErasureResponse(msgspec.Struct, frozen=True):
-    """The result of one request to erase a user's contexts. If it has a `next_cursor`, repeat the
-    request with that cursor to erase the rest. `complete` is true in the last response, unless some
-    remembered facts about users had to stay (see `kept_profiles` in each response)."""
+    """The result of a request to erase a user's contexts.
+
+    Large erasures take several requests. While `next_cursor` is not null, repeat the request with
+    that cursor.
+
+    `complete` is true once everything has been erased. It stays false if a user profile (the facts
+    remembered about a user) was kept because other contexts still use it. Each response lists the
+    profiles that it kept in `kept_profiles`.
+    """
 
     request_id: str
     dry_run: bool
@@ -313,13 +343,14 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     """The ids of the profiles (remembered facts about a user) that were not erased, because
     contexts outside the requested id prefix also use them."""
     advice: str | UnsetType = UNSET
-    """Instructions for finishing the erasure, if some remembered facts about users had to stay
-    (`kept_profiles`)."""
+    """Human-readable advice on how to finish the erasure. It is present if facts remembered about a
+    user were kept because other contexts still use them."""
 
 
 class UsageRow(UsageSum, frozen=True):
-    """The total token usage of a group of model calls. `left_out_tokens` counts the tokens of
-    history that their windows left out."""
+    """One row of a usage report: the token totals for the day, model or API key given in `name`.
+    `left_out_tokens` is the amount of chat history that windows left out, and that was therefore
+    not sent to the model."""
 
     name: str
     calls: Count
@@ -327,10 +358,15 @@ class UsageRow(UsageSum, frozen=True):
 
 
 class UsageResponse(msgspec.Struct, frozen=True):
-    """A report of the tokens that model calls have used. `summaries` is the part of `total` that
-    was spent on summarizing chats. `days` has a row for each date, such as 2026-05-03, oldest
-    first. `models` and `keys` list the 100 models and API keys with the most input tokens. In
-    `keys`, the row with an empty name counts the store's own model calls."""
+    """A report of the tokens used by model calls.
+
+    - `total`: all calls together.
+    - `summaries`: only the calls that summarized chats.
+    - `days`: one row for each date, such as 2026-05-03, oldest first.
+    - `models`: the 100 models with the most input tokens.
+    - `keys`: the 100 API keys with the most input tokens. The row with an empty name counts the
+      calls that Context Store made itself.
+    """
 
     total: UsageRow
     summaries: UsageRow
@@ -340,10 +376,13 @@ class UsageResponse(msgspec.Struct, frozen=True):
 
 
 class AuditEventResponse(msgspec.Struct, frozen=True):
-    """An entry in the audit trail, which records an erasure or an administrative call. `subject`
-    identifies the affected data without revealing it: it is the first half of the SHA-256 of the
-    context id, or of the filter that selected a user's contexts. `outcome` is `ok`, or an error
-    code."""
+    """An entry in the audit trail, which records an erasure or an administrative call. `outcome` is
+    `ok` or an error code.
+
+    `subject` is a hash of the affected context's id, so that the trail does not reveal the id
+    itself. If a filter selected many contexts, the filter is hashed instead. The hash is the first
+    half of a SHA-256 digest.
+    """
 
     at: Timestamp
     action: str
@@ -376,15 +415,16 @@ class KeyUsage(msgspec.Struct, frozen=True):
 
 
 class KeyErrors(msgspec.Struct, frozen=True):
-    """The number of 429 responses to an API key on all nodes, since the responding node started."""
+    """How many of an API key's requests were rejected for exceeding its rate limit or storage
+    limit. The counts cover the whole cluster, from the time when the responding node started."""
 
     rate_limited: Count
     storage_limit_exceeded: Count
 
 
 class KeyResponse(msgspec.Struct, frozen=True):
-    """An API key without its secret. With an empty `prefix` it can use all contexts. A limit is
-    null if there is none."""
+    """An API key's permissions, limits and usage. The key can access only contexts whose ids start
+    with `prefix`, so an empty prefix allows all. A limit of null means unlimited."""
 
     id: str
     name: str
@@ -393,8 +433,9 @@ class KeyResponse(msgspec.Struct, frozen=True):
     requests_per_second: float | None
     storage_bytes: Count | None
     streams_max: Count | None
-    """Maximum number of streams that this API key may have open on each node. Each gateway applies
-    the same limit to the key's concurrent model calls."""
+    """Maximum number of event streams that this API key may have open on each node. If you use the
+    gateway (the proxy for model servers), this also limits the key's concurrent model calls on each
+    gateway."""
     refused: KeyErrors
     usage: KeyUsage | UnsetType = UNSET
 
@@ -426,8 +467,9 @@ class HealthResponse(msgspec.Struct, frozen=True):
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """The body of every error. `error` is a stable code for programs, `message` explains the
-    solution, and `details` has the invalid field or the current state."""
+    """The body of every error response. `error` is a stable, machine-readable code. `message` tells
+    a person what went wrong and how to fix it. `details` has further data, such as the name of an
+    invalid field."""
 
     error: Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z_]+$"})]
     message: str
@@ -435,8 +477,9 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields that an export has for a context, apart from its messages. `view` is the
-    context as the API returns it."""
+    """Select the fields of a context that belong in an export, such as its id, settings and
+    metadata. `view` is the context as `GET /v1/contexts/{id}` returns it. Messages are exported
+    separately."""
     fields = {
         "id": view["id"],
         **view["own_settings"],
