@@ -1,10 +1,11 @@
-"""The Kubernetes operator: creates, scales, upgrades and repairs clusters of Context Store.
+"""The Kubernetes operator, which creates, scales, upgrades and repairs Context Store clusters.
+
+The command `contextstore operator` (`process.py`) repeats this for every cluster:
 
     reconciler = ClusterReconciler(environment, "default", "demo")
-    result = await reconciler.reconcile()  # observe, plan, apply, take one step, report
+    result = await reconciler.reconcile()  # read the state, take one action, write the status
     await asyncio.sleep(result.pause_s)
 
-`contextstore operator` (`process.py`) runs that loop for every cluster. It shares the planner, the
-admin client, the health types and the settings with the node, and uses the nodes' API for
-everything else. The node never imports the operator.
+The operator controls the nodes through their HTTP API. It imports some of the node's code, such as
+replica placement and the admin client, but the node never imports the operator.
 """

@@ -34,8 +34,8 @@ APPLY_AGAIN_S = 60.0
 may have made."""
 
 MONITORS = ("PodMonitor", "PrometheusRule")
-"""The resource kinds of the Prometheus operator. Clusters also work if their CRDs are not
-installed."""
+"""The kinds of monitoring resources that the Prometheus Operator defines. Their CRDs are optional,
+so a missing one does not fail a reconcile."""
 
 
 class Applies(Protocol):
@@ -50,10 +50,12 @@ class Foreign(Exception):
 
 
 class Applier:
-    """Applies the Kubernetes objects of one cluster.
+    """Creates, updates and deletes the Kubernetes objects of one cluster, such as its Services.
 
-    `clock` is monotonic. `operator_namespace` is None if the operator runs outside Kubernetes.
-    `assigns_user` is true if the platform chooses the pods' user, as OpenShift does.
+    Args:
+        clock: Returns monotonic time in seconds.
+        operator_namespace: Where the operator runs, or None if it runs outside Kubernetes.
+        assigns_user: Whether the platform chooses the pods' user id, as OpenShift does.
     """
 
     def __init__(
@@ -70,11 +72,15 @@ class Applier:
         self._operator_namespace, self._assigns_user = operator_namespace, assigns_user
         self._applied: dict[tuple[str, str], tuple[str, float]] = {}
         self.missing_kinds: set[str] = set()
-        """The monitoring kinds that the spec asks for, but whose CRDs are not installed."""
+        """The resource kinds, such as PodMonitor, that the cluster's spec asks for but that could
+        not be created because their CRDs are not installed."""
 
     async def budget(self, cluster: Cluster, observed: Observed) -> list[str]:
-        """Apply the PodDisruptionBudget, and return error messages. The budget protects the shards'
-        quorum, so it is applied first and regardless of other failures."""
+        """Apply the PodDisruptionBudget that keeps Kubernetes from evicting too many nodes at once.
+        Returns error messages for the user.
+
+        Quorum depends on the budget, so it is applied before other objects, which might fail.
+        """
         wished = cluster.spec.pod_disruption_budget.enabled
         return await self._each([(wished, access.disruption_budget(cluster, may_lose(observed)))])
 
@@ -97,10 +103,12 @@ class Applier:
     async def everything(
         self, cluster: Cluster, observed: Observed, stateful_set: Object | None, image: str
     ) -> list[str]:
-        """Apply all of the cluster's objects except the disruption budget and the credentials. An
-        existing StatefulSet keeps its number of pods, and a missing one is not created here.
+        """Create or update most of a cluster's Kubernetes objects, such as its Services,
+        NetworkPolicies and gateway. The nodes' disruption budget and the credentials are applied
+        separately.
 
-        Returns error messages. Raises `KubeError` if the API server does not respond.
+        Returns an error message for each object that is rejected. Raises `KubeError` if the API
+        server does not respond.
         """
         spec = cluster.spec
         has_tls = any(pod.is_tls for pod in observed.pods)
@@ -123,6 +131,7 @@ class Applier:
             is_serving=observed.is_bootstrapped and not observed.is_restoring,
             assigns_user=self._assigns_user,
         )
+        # Only update the StatefulSet here. Creating and scaling it are planned actions.
         if stateful_set is not None and observed.set_replicas is not None:
             wished.append(
                 (True, self._stateful_set(cluster, observed.set_replicas, image, stateful_set))
@@ -131,9 +140,9 @@ class Applier:
         return await self._each(wished)
 
     async def _fail_closed(self, cluster: Cluster, wished: list[tuple[bool, Object]]) -> None:
-        """Keep the pods protected if Kubernetes rejects a new NetworkPolicy, by applying it again
-        without the user's rules. Pods without any NetworkPolicy would accept connections from
-        everywhere."""
+        """Apply the cluster's NetworkPolicies, with a fallback if Kubernetes refuses to create one.
+        The fallback is the same policy without the user's custom rules, so that the pods are never
+        left open to everyone."""
         for closed in access.closed_network_policies(cluster, self._operator_namespace):
             at = self._at(closed)
             body = next((one for is_on, one in wished if is_on and self._at(one) == at), None)
@@ -199,6 +208,7 @@ class Applier:
         chosen = statefulset.Chosen(replicas, image, self._assigns_user)
         body = statefulset.stateful_set(cluster, chosen)
         if found is not None and not replicas:
+            # Remember the number of pods, to start as many when the cluster wakes up.
             body["metadata"]["annotations"][names.HIBERNATED] = str(
                 statefulset.awake_replicas(found)
             )
@@ -281,9 +291,12 @@ def suppress_missing() -> Iterator[None]:
 
 
 async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool) -> None:
-    """Add or remove the cluster's owner reference on an existing object. This is needed after
-    `retentionPolicy` changes, or after a restore has dropped the reference. Objects of other owners
-    are left alone. Raises `KubeError`."""
+    """Set whether the Kubernetes object `found` is deleted along with the cluster, by adding or
+    removing its owner reference. An object with a different owner is left alone. Raises
+    `KubeError`.
+
+    This is needed when the user changes the retention policy, or a backup tool drops the reference.
+    """
     wanted, held = (
         names.owners(cluster, is_owned=is_owned),
         found["metadata"].get("ownerReferences"),

@@ -28,8 +28,9 @@ FENCED = (
     steps.RequestReplace,
     steps.TransferLeaders,
 )
-"""The actions before which the operator asks the nodes whether a newer operator has replaced it.
-These actions change Kubernetes objects, and Kubernetes would not stop an outdated operator."""
+"""The actions that an operator must not take once a newer operator process has taken over.
+Kubernetes would not reject them, so the operator first asks the nodes whether it is still in
+charge."""
 
 HAND_OVER_S = 20.0
 """How long the operator tries to move shard leaders off a pod before deleting it anyway. The node
@@ -52,7 +53,8 @@ class Executor:
         self._kube, self._applier = kube, applier
         self._clock, self._now, self._crash = clock, now, crash
         self._hands_over: tuple[str, float] | None = None
-        """The uid of the pod whose shard leaders are being moved away, and when that began."""
+        """Tracks how long the operator has been moving shard leaders off a pod that it wants to
+        restart, as `(pod uid, start time)`."""
 
     async def take(
         self,
@@ -62,9 +64,11 @@ class Executor:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Carry out the action that this reconcile has chosen (`outcome.decision`), such as
-        deleting a pod. Returns `outcome`, updated with the progress of any replica moves. Raises
-        `AdminError`, `KubeError` or `Foreign` if the action fails."""
+        """Carry out the planned action in `outcome.decision`, such as deleting a pod.
+
+        Returns `outcome`, updated with the progress of any replica moves. Raises `AdminError`,
+        `KubeError` or `Foreign` if the action fails.
+        """
         meta, step = cluster.metadata, outcome.decision.step
         if not isinstance(step, steps.TransferLeaders):
             self._hands_over = None

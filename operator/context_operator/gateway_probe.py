@@ -29,8 +29,8 @@ async def gateway_pods(kube: KubeClient, cluster: Cluster) -> list[Object]:
 
 
 async def gateway_state(kube: KubeClient, cluster: Cluster) -> GatewayState:
-    """Read the gateway's Deployment, and ask its pods whether they reach the store and the model.
-    Raises `KubeError`."""
+    """Check the health of a cluster's gateway: how many of its pods are ready, and whether they can
+    reach the nodes and the model server. Raises `KubeError`."""
     at = "Deployment", cluster.metadata.namespace, names.gateway(cluster.metadata.name)
     if cluster.spec.gateway is None or (found := await kube.get(*at)) is None:
         return GatewayState()

@@ -25,13 +25,13 @@ class Inheritance:
 
     async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
         """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's objects, and
-        remove those no longer listed. Does nothing if this was done recently for the same spec and
-        pods. Raises `KubeError`.
+        remove those that the user has taken off the list. Raises `KubeError`.
 
-        Call this before applying any object. An annotation records which keys were copied earlier,
-        and applying overwrites it, so the outdated keys could no longer be found.
+        Call this before applying any other change to the objects. Each object has an annotation
+        that lists what was copied to it earlier, and applying the object overwrites that list.
         """
-        # A new pod may have a new claim, from a template that cannot change.
+        # Skip the work if it was done recently for the same spec and pods. The pods matter because
+        # a new one may have a new volume claim, made from an outdated template.
         state = cluster.metadata.generation, [pod["metadata"]["uid"] for pod in pods]
         if state == self._done_for and self._clock() < self._due:
             return

@@ -19,15 +19,16 @@ from context_operator.resources.spec import Cluster, Object
 from context_operator.stopwatch import Stopwatch
 
 LOOK_S = 5.0
-"""How long to wait before investigating a pod that is not running, and between investigations."""
+"""How many seconds a pod must be down before the operator queries Kubernetes for the reason. The
+query is repeated at the same interval."""
 
 PODS_MAX = 3
 """Maximum number of pods to investigate at a time. Further pods usually fail for the same
 reason."""
 
 POD_CREATION = Backoff(first_s=5.0, max_s=300.0)
-"""How long to wait for Kubernetes to create a missing pod or volume claim before prompting it
-again."""
+"""How long the operator waits for Kubernetes to create a missing pod or volume claim before it
+touches the StatefulSet to trigger a retry."""
 
 
 class Investigator:
@@ -64,7 +65,8 @@ class Investigator:
         if self._since_look.read("suspects") >= LOOK_S or is_due:
             self._has_looked = True
             self._since_look.read("")
-            # Pods that wait for the start of the cluster run, so they come last.
+            # Pods whose node responds are probably just waiting for the cluster to form, so they
+            # are investigated last.
             running = {pod.ordinal for pod in observed.pods if pod.state}
             first = sorted(ordinals, key=running.__contains__)[:PODS_MAX]
             self._evidence = await self._look(stateful_set, observed, claims, first)

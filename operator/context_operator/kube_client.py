@@ -1,8 +1,7 @@
-"""Calls the Kubernetes API.
+"""An asynchronous client for the Kubernetes API that takes and returns plain dicts.
 
-The official client provides authentication, TLS and connections; objects are plain JSON. Calls run
-in threads with a timeout. Objects are applied by server-side apply under one field manager, so the
-fields of other managers stay.
+It runs the official client in threads, with a timeout. Objects are updated with server-side apply,
+which preserves fields that other tools have added.
 """
 
 import asyncio
@@ -53,8 +52,8 @@ KINDS: Mapping[str, str] = {
 
 
 class KubeError(Exception):
-    """The API server refused a request or cannot be reached. `status` is the HTTP status, 0 without
-    a response. The message is for people."""
+    """The Kubernetes API server rejected a request or could not be reached. `status` is the HTTP
+    status code, or 0 if there was no response."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -62,14 +61,14 @@ class KubeError(Exception):
 
     @property
     def is_permanent(self) -> bool:
-        """Whether validation, a permission, a quota or a policy has refused the request. Repeating
-        it does not help."""
+        """Whether retrying the request is pointless, because Kubernetes rejected it as invalid or
+        forbidden (for example, over a quota)."""
         # The API server responds with 500 to a field of the wrong type.
         return self.status in (400, 403, 422) or "failed to create typed patch" in str(self)
 
 
 class KubeClient:
-    """Connection to the API server."""
+    """An asynchronous client for the Kubernetes API. Failed requests raise `KubeError`."""
 
     def __init__(self, api: client.ApiClient) -> None:
         self._api = api
@@ -116,7 +115,8 @@ class KubeClient:
     async def list(
         self, kind: str, namespace: str | None, labels: Mapping[str, str] | None = None
     ) -> list[Object]:
-        """List the objects of a kind that have `labels`, in one namespace or, with None, in all."""
+        """List the Kubernetes objects of a kind, optionally filtered by `labels`. Pass None as
+        `namespace` to list all namespaces."""
         query = (
             [("labelSelector", ",".join(f"{name}={value}" for name, value in labels.items()))]
             if labels
@@ -133,8 +133,8 @@ class KubeClient:
         return sorted(response["items"], key=_event_order)
 
     async def create(self, body: Object, *, is_dry_run: bool = False) -> bool:
-        """Create an object. Returns False if one with its name exists. A dry run passes validation
-        and admission, but stores nothing."""
+        """Create a Kubernetes object. Returns False if one with that name already exists. With
+        `is_dry_run`, Kubernetes checks the object but does not store it."""
         path = _path(body["kind"], body["metadata"]["namespace"])
         try:
             await self._call(
@@ -178,8 +178,14 @@ class KubeClient:
         keeps_dependents: bool = False,
         is_forced: bool = False,
     ) -> None:
-        """Delete an object, if it exists and has the given uid and resource version (if any). With
-        `is_forced` a pod is gone at once, even if it still runs."""
+        """Delete a Kubernetes object. It is not an error if the object is already gone.
+
+        Args:
+            uid: Delete the object only if it has this uid.
+            version: Together with `uid`, also require this resource version.
+            keeps_dependents: Keep the objects that it owns, such as a StatefulSet's pods.
+            is_forced: Remove a pod at once, without waiting for it to stop.
+        """
         body: Object = {
             "kind": "DeleteOptions",
             "apiVersion": "v1",
@@ -243,10 +249,11 @@ class KubeClient:
 
 
 def _event_order(event: Object) -> tuple[str, str]:
-    """Return a key that sorts events by their last occurrence, in whole seconds. The name breaks
-    ties, because it contains the exact time of the first occurrence."""
+    """Return a key for sorting Kubernetes events by when they last occurred."""
     series = event.get("series") or {}
     last = series.get("lastObservedTime") or event.get("lastTimestamp") or event.get("eventTime")
+    # Times are cut to whole seconds. The name breaks ties, because it contains the exact time of
+    # the first occurrence.
     return (last or "")[:19], event["metadata"]["name"]
 
 

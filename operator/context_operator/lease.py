@@ -1,13 +1,13 @@
-"""Elects one of several operators with a Lease of Kubernetes.
+"""Leader election among operator processes, using a Kubernetes Lease.
 
-    lease = Lease(kube, "contextstore", "ctx-operator", "ctx-operator-7d9f", time.monotonic, now)
+    lease = Lease(kube, "contextstore", "ctx-operator", "ctx-operator-7d9f", time.monotonic)
     await lease.acquire()
     ...            # manage clusters while `lease.hold()` runs
     await lease.release()
 
-A holder that cannot renew the Lease stops before another operator may take it. No clocks are
-compared: each operator measures how long the Lease has not changed. If two operators act
-nevertheless, the nodes refuse the older one.
+A leader that cannot renew the Lease stops working before another operator may take over. Clocks
+need not agree, because each operator measures for itself how long the Lease has gone unchanged. If
+two operators are ever active at once, the nodes reject changes from the older one.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ HOLD_S = 8.0
 `LEASE_S`, so it stops before another operator takes over."""
 
 TRY_S = 2.0
-"""The interval between attempts to acquire or renew the Lease."""
+"""The seconds between an operator's attempts to acquire or renew its leader-election Lease."""
 
 
 class Lease:
@@ -87,7 +87,8 @@ class Lease:
             )
 
     async def _renew(self) -> bool:
-        """Take or renew the Lease, if possible."""
+        """Try once to acquire or renew the leader-election Lease, and return whether that
+        worked."""
         began = self._clock()
         try:
             # A request that hangs must not use up all the time for which the Lease is held.

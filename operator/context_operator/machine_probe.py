@@ -1,7 +1,9 @@
-"""Finds out whether a free machine could run a node, by letting Kubernetes schedule a pod.
+"""Finds out whether Kubernetes has a spare machine for a node, by creating a test pod and seeing
+whether it gets scheduled.
 
-The scheduler knows taints, selectors and free resources, so the operator needs no right to read
-machines. A probe that stays pending also makes a cluster autoscaler add a machine.
+This leaves taints, selectors and free resources to the scheduler, so the operator needs no
+permission to read machines. A test pod that stays pending also prompts a cluster autoscaler to add
+a machine.
 """
 
 from context_operator.kube_client import KubeClient

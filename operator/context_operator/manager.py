@@ -142,7 +142,8 @@ class _ClusterLoop:
 
 
 class Manager:
-    """Manages the clusters of these namespaces; None means all namespaces."""
+    """Finds the ContextClusters in `namespaces` and runs a reconcile loop for each. Pass None to
+    manage all namespaces."""
 
     def __init__(
         self, environment: OperatorEnvironment, namespaces: tuple[str, ...] | None
@@ -150,11 +151,13 @@ class Manager:
         self._environment, self._namespaces = environment, namespaces
         self._loops: dict[Key, _ClusterLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        # If listing a namespace fails, its old values stay, so that alerts keep firing.
         self._conditions: dict[str | None, list[tuple[str, ...]]] = {}
-        """The status conditions of the custom resources in each namespace, for the operator's
-        metrics. If listing a namespace fails, its old values stay, so that alerts keep firing."""
+        """The latest status conditions of the operator's custom resources, by namespace, which are
+        exported as Prometheus metrics."""
         self._scanned_at: float | None = None
-        """When the last scan for clusters ended. None while this operator is on standby."""
+        """When the operator last listed all ContextClusters, on the monotonic clock. None while it
+        is a standby for another operator."""
         self.metrics = Metrics()
         self.metrics.oldest.set_function(self.oldest_reconcile_s)
 
@@ -176,9 +179,12 @@ class Manager:
             loop.policies_changed()
 
     def oldest_reconcile_s(self) -> float:
-        """Return the seconds since the operator's most overdue loop last finished a round: a
-        cluster's reconcile, or the search for new clusters. The liveness probe uses this to detect
-        a hang. Returns 0 until `run` is called."""
+        """Return how many seconds the most overdue cluster has gone without a finished reconcile.
+        The liveness probe uses this to detect a hung operator.
+
+        The periodic listing of all clusters counts like a reconcile. Returns 0 until `run` is
+        called.
+        """
         if self._scanned_at is None:
             return 0.0
         now = self._environment.clock()

@@ -1,6 +1,7 @@
-"""Connects the operator to the nodes of a cluster.
+"""The operator's HTTP client for the nodes of a cluster.
 
-Nodes that do not respond are left out after a few seconds, so that none delays a reconcile.
+Requests for a node's state time out after a few seconds, so that a hung node cannot block a
+reconcile.
 """
 
 import asyncio
@@ -19,8 +20,9 @@ SELF_TIMEOUT_S, VIEW_TIMEOUT_S = 3.0, 5.0
 STEP_TIMEOUT_S = 20.0
 
 NODES_MAX, SHARDS_MAX = 200, 1100
-"""The operator ignores a node that reports more nodes or shards than this, which no real cluster
-has. Planning for such a bogus report would take so long that it delayed all other clusters."""
+"""Sanity limits on the number of nodes and shards in a node's report about its cluster. The
+operator ignores larger reports as bogus, because processing one would hold up all other
+clusters."""
 
 VIEWS_AT_ONCE_MAX = 16
 """How many nodes the operator asks for the cluster's state at the same time. This bounds its
@@ -60,8 +62,8 @@ class NodeClient:
         once."""
 
     async def self_views(self, addresses: dict[int, str]) -> dict[int, SelfView]:
-        """Ask each node for its own state, and return the responses by pod number. Nodes that do
-        not respond are left out."""
+        """Ask each node for its own state. Both `addresses` and the result are keyed by the pod's
+        StatefulSet index. Nodes that do not respond are left out."""
 
         async def ask(ordinal: int, address: str) -> tuple[int, SelfView] | None:
             try:
@@ -77,7 +79,8 @@ class NodeClient:
         return dict(response for response in responses if response is not None)
 
     async def nodes_rejecting(self, addresses: dict[int, str], key: str) -> list[int]:
-        """Return the numbers of the pods that reject this API key or do not respond."""
+        """Try an API key on every node. Returns the StatefulSet indexes of the pods that reject it
+        or do not respond."""
         client = NodeClient(key, self._epoch, self._trust, self._host)
         try:
             return sorted(addresses.keys() - await client.self_views(addresses))
@@ -87,9 +90,9 @@ class NodeClient:
     async def get_cluster(
         self, addresses: dict[int, str]
     ) -> tuple[OperatorAdmin, ClusterView] | None:
-        """Ask the nodes for the cluster's state. Returns a client for the best-informed node and
-        its view, or None if no node responds. The view with the most live nodes wins, because an
-        isolated node sees all others as dead."""
+        """Ask the nodes for the state of the whole cluster, and pick the most complete report.
+        Returns an admin client for the node that sent it, and the report. Returns None if no node
+        responds."""
         slots = asyncio.Semaphore(VIEWS_AT_ONCE_MAX)
 
         async def ask(address: str) -> tuple[OperatorAdmin, ClusterView] | None:
@@ -119,6 +122,8 @@ class NodeClient:
                     continue
                 if _is_enough(found[1]):
                     return found
+                # Prefer the report with the most live nodes, because an isolated node sees all
+                # others as dead.
                 if best is None or _reached(found[1]) > _reached(best[1]):
                     best = found
         finally:
@@ -128,8 +133,9 @@ class NodeClient:
         return best
 
     def raise_epoch_above(self, epoch: int) -> None:
-        """Make this operator's fencing token higher than `epoch`, the highest that the nodes have
-        seen, so that they accept its changes."""
+        """Raise this operator's fencing token above `epoch`, the highest token that the nodes have
+        seen. Nodes reject changes with a lower token, to lock out operators that have been
+        replaced."""
         # Tokens are start times, so an earlier operator with a fast clock may have used a higher
         # one.
         if epoch >= self._epoch:

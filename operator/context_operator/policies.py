@@ -28,8 +28,8 @@ from context_operator.stalls import TransientProblem
 logger = logging.getLogger("contextstore.operator")
 
 LOOK_AGAIN_S, BUSY_S, SILENT_S = 30.0, 1.0, 5.0
-"""The seconds between two syncs of the ContextPolicies to the nodes: when all nodes have them,
-while some are still loading them, and while no node responds."""
+"""How often the operator sends ContextPolicies to the nodes, in seconds: `LOOK_AGAIN_S` normally,
+`BUSY_S` while some nodes are still loading them, and `SILENT_S` while no node responds."""
 
 EXTERNAL_STRATEGIES = frozenset({"summarize", "webhook"})
 """The policy strategies that shorten a window by calling a model or a webhook, and so can fail."""
@@ -53,10 +53,11 @@ class PolicyKeeper:
         """Whether a ContextPolicy has changed since the last sync to the nodes began, so that
         another sync is needed."""
         self._default = ""
-        """The value of `spec.defaults.policyRef` when the policies were last read."""
+        """The name of the cluster's default policy (`spec.defaults.policyRef`) when policies were
+        last sent to the nodes. If the name changes, they are sent again."""
         self.problems: list[str] = []
-        """Error messages for the cluster's status, if the default policy in
-        `spec.defaults.policyRef` does not exist."""
+        """Policy errors to show in the cluster's status. The only such error is that the default
+        policy named in the cluster's spec does not exist."""
 
     def forget(self) -> None:
         """Read the policies again in the next reconcile."""
@@ -114,8 +115,8 @@ class PolicyKeeper:
         self._due = self._clock() + (LOOK_AGAIN_S if is_settled else BUSY_S)
 
     async def _report_silence(self, policies: list[ContextPolicy]) -> None:
-        """Report `ClusterNotReady` on the policies that no node has seen yet. Other policies keep
-        their status."""
+        """While no node can be reached, mark each new ContextPolicy as `ClusterNotReady`. Policies
+        that the nodes have already accepted or rejected keep their status."""
         sentence = f"{self._cluster} does not serve yet; see the status of the ContextCluster."
         for policy in policies:
             accepted = (policy.status.get("conditions") or [{"status": "Unknown"}])[0]
@@ -145,8 +146,11 @@ class PolicyKeeper:
         return found
 
     async def _share_keys(self, cluster: Cluster, policies: list[ContextPolicy]) -> dict[str, str]:
-        """Copy the API keys of the policies' models and webhooks into the Secret that pods mount.
-        Returns an error message for each policy whose key is unavailable, by policy name."""
+        """Give the nodes the API keys that policies need to call a summary model or a webhook, by
+        copying the keys into a Secret that the pods mount.
+
+        Returns an error message for each policy whose key is unavailable, keyed by policy name.
+        """
         keys: dict[str, str] = {}
         missing: dict[str, str] = {}
         for policy in policies:
@@ -223,7 +227,9 @@ class PolicyKeeper:
         reports: list[NodePolicies],
         first: str,
     ) -> bool:
-        """Update a policy's status. Returns False while some nodes have yet to load the policy."""
+        """Write to a ContextPolicy's status whether the cluster accepted it, and which nodes have
+        loaded it. Returns False if some nodes have yet to load it. `first` is the name of the
+        cluster's default policy."""
         status = policy_status(policy, response, reports, first, self._now())
         await self._write(policy, status)
         return all(one["generation"] for one in status["nodes"]) or not status["acceptedGeneration"]
@@ -257,8 +263,9 @@ class AcceptedPolicy:
 
 
 def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
-    """Drop the policy reports of nodes that have been replaced. After a pod gets a new volume, its
-    old and its new node are both listed under the pod's name for a while."""
+    """Filter the nodes' reports of which policies they have loaded, keeping only the newest node of
+    each pod. A pod can appear twice because it rejoins the cluster as a new node when its volume is
+    replaced."""
     by_name = {one.name: one for one in sorted(reports, key=lambda one: one.node)}
     return list(by_name.values())
 
@@ -293,9 +300,13 @@ def policy_status(
     first: str,
     now: str,
 ) -> Object:
-    """Build the `status` of a ContextPolicy. `response` is the nodes' response or their error
-    message. `reports` lists the policies that each node has loaded, and `first` names the default
-    policy."""
+    """Build the `status` of a ContextPolicy that has been sent to the cluster.
+
+    Args:
+        response: The cluster's confirmation, or an error message if the policy was rejected.
+        reports: Which policies each node has loaded.
+        first: The name of the cluster's default policy.
+    """
     meta = policy.metadata
     is_accepted = isinstance(response, AcceptedPolicy)
     # After a rejection, the nodes follow the last valid generation.
@@ -353,8 +364,11 @@ def policy_status(
 
 def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) -> Object:
     """Build the entry in a ContextPolicy's status that says whether one node has loaded the
-    policy's latest valid version. `stored` is that version's number on the nodes, and `accepted`
-    its `metadata.generation` in Kubernetes."""
+    policy's latest valid version.
+
+    The nodes and Kubernetes number versions independently. `stored` is the nodes' number for this
+    version, and `accepted` is the Kubernetes generation.
+    """
     # Policies are stored in the shards, so a node without replicas has nothing to load.
     is_current = report.policies.get(policy, 0) >= stored or not report.replicas
     return {
@@ -373,6 +387,7 @@ def _working(policy: str, reports: list[NodePolicies]) -> tuple[bool, str, str]:
 
 
 def _refused_s(policy: ContextPolicy, now: str) -> float:
-    """Return how many seconds the policy's `Accepted` condition has been False."""
+    """Return for how many seconds a ContextPolicy has been marked as rejected, or 0 if it is
+    not."""
     accepted = (policy.status.get("conditions") or [{}])[0]
     return age_s(accepted["lastTransitionTime"], now) if accepted.get("status") == "False" else 0.0

@@ -1,7 +1,8 @@
-"""`contextstore operator`: the process that manages clusters on Kubernetes.
+"""The `contextstore operator` command, which runs the Kubernetes operator.
 
-It keeps no state, so it may end at any moment. Of several operators with one Lease, only the holder
-acts. The liveness probe fails if reconciles do not end. SIGTERM ends the process within seconds.
+The process keeps no state of its own, so it can be killed at any moment, and it exits within
+seconds of SIGTERM. Several copies can run at once if they share a Kubernetes Lease to elect the
+active one. The liveness probe fails if a reconcile hangs.
 """
 
 import asyncio
@@ -34,13 +35,14 @@ STALE_S = 300.0
 liveness probe."""
 
 CRASHES = "CONTEXTSTORE_OPERATOR_CRASHES"
-"""An environment variable with which tests make the operator crash and restart once at each marked
-point in its code. The value is a folder, in which a file records each point that has had its
-crash."""
+"""The name of an environment variable for testing crash recovery. When it is set, the operator
+restarts itself the first time it reaches each of its built-in crash points. The value is a
+directory in which it records the points already used."""
 
 HANGS = "CONTEXTSTORE_OPERATOR_HANGS"
-"""An environment variable with which tests freeze the operator at a marked point in its code. The
-value is a folder, in which the test creates a file named after that point."""
+"""The name of an environment variable with which tests make the operator hang. Its value is a
+directory. A file there named after an action, such as `DeletePod`, freezes the operator right after
+that action."""
 
 
 @click.command("operator")
@@ -175,9 +177,8 @@ async def run(
 
 
 async def until_stopped(stop: asyncio.Event, *parts: Coroutine[Any, Any, None]) -> bool:
-    """Run coroutines until one finishes or `stop` is set, then cancel the rest. Returns whether one
-    finished. If it failed, its error is raised, so that the process exits and Kubernetes restarts
-    it."""
+    """Run the coroutines in `parts` until one finishes or `stop` is set, then cancel the rest.
+    Returns True if a coroutine finished, and re-raises its exception if it failed."""
     tasks = [asyncio.ensure_future(part) for part in parts]
     stopping = asyncio.ensure_future(stop.wait())
     await asyncio.wait({*tasks, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -186,6 +187,7 @@ async def until_stopped(stop: asyncio.Event, *parts: Coroutine[Any, Any, None]) 
         task.cancel()
     await asyncio.gather(*tasks, stopping, return_exceptions=True)
     for task in ended:
+        # An exception here ends the process, so that Kubernetes restarts it.
         task.result()
     return bool(ended)
 
@@ -235,7 +237,7 @@ async def _crash(point: str) -> None:
 
 
 async def serve(manager: Manager, host: str, port: int) -> web.AppRunner:
-    """Serve probes and metrics."""
+    """Start the HTTP server for the operator's health probes and Prometheus metrics."""
 
     async def live(_request: web.Request) -> web.Response:
         age_s = manager.oldest_reconcile_s()

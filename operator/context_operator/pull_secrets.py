@@ -1,6 +1,6 @@
-"""Gives the operator's image pull secrets to the clusters that name none.
+"""Shares the operator's image pull secrets with clusters that have none of their own.
 
-A pod can use only Secrets of its own namespace, so each cluster gets copies, as in CloudNativePG.
+A pod can use only Secrets in its own namespace, so each cluster gets copies, as in CloudNativePG.
 """
 
 from collections.abc import Sequence
@@ -17,8 +17,8 @@ namespace."""
 
 
 def with_pull_secrets(cluster: Cluster, secrets: Sequence[str]) -> Cluster:
-    """Return a copy of the cluster whose `imagePullSecrets` also include the operator's registry
-    credentials (`secrets`), under the names that they have in the cluster's namespace."""
+    """Return a copy of the ContextCluster with the operator's image pull secrets added to
+    `spec.imagePullSecrets`. The added entries name the cluster's own copies of `secrets`."""
     added = [{"name": names.pull_secret(cluster.metadata.name, name)} for name in secrets]
     spec = replace(cluster.spec, image_pull_secrets=[*cluster.spec.image_pull_secrets, *added])
     return replace(cluster, spec=spec)

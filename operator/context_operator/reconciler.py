@@ -1,11 +1,11 @@
-"""Reconciles one cluster: observes it, plans, applies its objects, takes one step, and reports.
+"""Brings one cluster in line with its ContextCluster resource.
 
-`planning/plan.py` decides which step is safe. A reconcile relies only on what it reads, so it may
-stop at any line and the next reconcile continues. A step is taken only after the objects that it
-needs have been applied.
+Each reconcile reads the cluster's state, applies its Kubernetes objects, takes one action (such as
+restarting a pod), and writes the status. `planning/plan.py` chooses the action. A reconcile can be
+interrupted at any point, because the next one reads everything afresh.
 
-The *identity ConfigMap* holds the cluster's id and records whether the cluster has ever started. It
-is created before any pod and never replaced.
+`identity_map` in this module is the ConfigMap that holds the cluster's id and records whether the
+cluster has ever started. It is created before any pod and never replaced.
 """
 
 import logging
@@ -67,12 +67,13 @@ from context_operator.stopwatch import Stopwatch
 logger = logging.getLogger("contextstore.operator")
 
 AGAIN_S, BUSY_S, IDLE_S = 0.3, 1.5, 15.0
-"""The seconds until a cluster's next reconcile: after the operator has changed something, while it
-waits for something, and when there is nothing to do. A watch event ends the pause early."""
+"""The seconds to wait before reconciling a cluster again: `AGAIN_S` after taking an action,
+`BUSY_S` while waiting for something, and `IDLE_S` when there is nothing to do. A watch event ends
+the wait early."""
 
+# These Jobs are polled, because a kopf watch would also receive every unrelated Job.
 JOB_S = 3.0
-"""The pause between reconciles while a backup or restore Job runs. The operator polls these Jobs,
-because a kopf watch would receive all Jobs of all other programs too."""
+"""The seconds between reconciles while a backup or restore Job is running."""
 
 
 @dataclass(slots=True)
@@ -89,8 +90,8 @@ class OperatorEnvironment:
     clock: Callable[[], float]
     now: Callable[[], str]
     crash: Callable[[str], Awaitable[None]]
-    """A hook that is called between two writes, with the name of that point, so that tests can
-    crash the operator there."""
+    """A test hook for simulating crashes. The operator calls it after important writes, passing a
+    name such as `DeletePod`."""
     operator_namespace: str | None
     """Namespace of the operator's own pod; None outside Kubernetes."""
     assigns_user: bool = False
@@ -111,7 +112,8 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class _ClusterState:
-    """Everything that a reconcile has read and derived before it plans."""
+    """Everything that a reconcile has read about a cluster from Kubernetes and the nodes, as input
+    for choosing an action."""
 
     cluster: Cluster
     """The ContextCluster as this reconcile uses it. It may differ from what the user wrote, for
@@ -129,15 +131,17 @@ class _ClusterState:
     desired: Desired
     observed: Observed
     admin: OperatorAdmin | None
-    """A client for the node that reported the cluster's state, or None if no node did."""
+    """An admin API client connected to one of the cluster's nodes, or None if no node has reported
+    the cluster's state."""
     scaling_stall: Diagnosis | None
-    """Why the cluster keeps more nodes than its spec asks for, if it does."""
+    """Why the operator refuses to scale the cluster down to the requested number of nodes, or
+    None."""
 
 
 @dataclass(slots=True)
 class _Progress:
-    """The results of a reconcile so far. Each phase updates them in place, so that its finished
-    work is still reported if it fails halfway."""
+    """Collects the results and errors of a reconcile as it runs, so that they can be reported even
+    if it fails partway."""
 
     outcome: ReconcileOutcome
     errors: list[str]
@@ -175,15 +179,14 @@ class ClusterReconciler:
         """The client for the cluster's nodes. It is replaced when the operator's credentials
         change."""
         self._has_read_epoch = False
-        """Whether this operator has read the highest fencing token that the nodes have seen, and
-        raised its own above it. Until then the nodes might reject its changes as those of an
-        outdated operator."""
+        """Whether the operator has made sure that its fencing token is higher than any previous
+        operator's. Nodes reject changes that carry an outdated token."""
         self._lacking, self._failing = Stopwatch(clock), Stopwatch(clock)
         self._investigator = Investigator(self._kube, clock, now)
         self._stalls = StallTimer(clock)
 
     async def close(self) -> None:
-        """Close the connections."""
+        """Close the operator's connections to the cluster's nodes."""
         if self._nodes is not None:
             await self._nodes.close()
 
@@ -304,8 +307,8 @@ class ClusterReconciler:
         await self._rotate_secret(cluster, observed)
 
     async def _take_step(self, state: _ClusterState, progress: _Progress) -> None:
-        """Carry out the action that this reconcile has chosen, such as restarting a pod. Then turn
-        on a new version's features if that is due, and send the ContextPolicies to the nodes."""
+        """Carry out the planned action on the cluster, such as restarting a pod. Also finalize an
+        upgrade if that is due, and send the ContextPolicies to the nodes."""
         cluster, observed, admin = state.cluster, state.observed, state.admin
         progress.outcome = await self._executor.take(
             cluster, observed, self._nodes, admin, progress.outcome
@@ -354,7 +357,8 @@ class ClusterReconciler:
     # --- prepare ------------------------------------------------------------------------------
 
     async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[str]:
-        """Copy `spec.inheritedMetadata` to the existing objects. Returns error messages."""
+        """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's existing
+        Kubernetes objects. Returns error messages."""
         errors: list[str] = []
         if not cluster.spec.paused:
             with _collect_rejection(errors):
@@ -457,8 +461,8 @@ class ClusterReconciler:
         return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
     def _pods_to_cover(self, pods: list[Object], claims: list[Claim]) -> int:
-        """Return how many pods a recreated StatefulSet needs so that no existing pod or data volume
-        is left out: the highest ordinal plus one."""
+        """Return how many replicas a recreated StatefulSet needs to take back all existing pods and
+        data volumes. For example, a volume of pod `demo-4` requires 5."""
         ordinals = [
             *(claim.ordinal for claim in claims if not claim.is_blank),
             *(names.parse_ordinal(self._name, pod["metadata"]["name"]) for pod in pods),
@@ -471,8 +475,8 @@ class ClusterReconciler:
         return storage.parse_claims(self._name, found)
 
     def _pod_to_replace(self, cluster: Cluster) -> int | None:
-        """Return the number of the pod whose volume the `replace` annotation asks to replace.
-        Returns None without the annotation, and -1 if it is invalid."""
+        """Read the annotation with which a user asks for a pod to get a new, empty volume. Returns
+        the pod's StatefulSet index, None if there is no annotation, or -1 if it is invalid."""
         request = cluster.metadata.annotations.get(names.REPLACE)
         if request is None:
             return None
@@ -535,8 +539,11 @@ class ClusterReconciler:
     async def _id_on_volumes(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> str | None:
-        """Ask all pods which cluster their data belongs to, and return its id. Returns an empty
-        string if all volumes are empty, and None if a pod cannot tell or the pods disagree."""
+        """Recover a cluster's id by asking its pods which id is stored on their volumes.
+
+        Returns "" if all volumes are empty. Returns None if the answer is uncertain, as when a pod
+        does not respond or the pods disagree.
+        """
         addresses = pod_addresses(self._name, pods)
         if stateful_set is None or len(addresses) != stateful_set["spec"].get("replicas", 1):
             return None
@@ -566,8 +573,9 @@ class ClusterReconciler:
     async def _deliver_credentials(
         self, cluster: Cluster, credentials: Credentials, observed: Observed, pods: list[Object]
     ) -> str:
-        """Deliver the newest credentials to the pods and to the apps' Secrets. Returns a message if
-        some pods do not use them yet."""
+        """Push a cluster's newest keys and certificates to its pods, then write apps' API keys to
+        their Secrets. Returns a status message if some pods are not using the new credentials yet,
+        or else ""."""
         gateways = await gateway_pods(self._kube, cluster)
         await self._applier.update_files([*pods, *gateways], credentials.files)
         keys, addresses = self._credentials.context_keys, pod_addresses(self._name, pods)

@@ -26,8 +26,8 @@ def is_recreated(cluster: Cluster, now: str) -> bool:
 
 
 def is_recent(meta: Meta, now: str) -> bool:
-    """Return whether a resource is so new that, if it came from a backup of the namespace, its
-    Secrets may still be on their way."""
+    """Return whether a resource was created less than `WAIT_S` seconds ago. If a backup tool has
+    restored it that recently, the tool may still be restoring related Secrets."""
     return age_s(meta.creation_timestamp, now) < WAIT_S
 
 
@@ -56,8 +56,8 @@ async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
 
 
 def waiting_for(what: str, annotation: str) -> str:
-    """Return the status message for a resource that came from a backup of the namespace, and waits
-    for the object `what` to be restored too. It tells the user to remove `annotation` to skip the
+    """Return a status message saying that the operator is waiting for a backup tool to restore
+    `what`, such as "Secret demo-api-key". The message says that removing `annotation` skips the
     wait."""
     return (
         f"This resource is a saved copy, so it waits up to {WAIT_S / 60:.0f} minutes for {what} to"

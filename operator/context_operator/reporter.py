@@ -1,4 +1,5 @@
-"""Reports a reconcile of a cluster: the status of the resource, Kubernetes events and log lines."""
+"""Tells the user the results of a reconcile, through the ContextCluster's status, Kubernetes events
+and the log."""
 
 import logging
 import secrets
@@ -27,8 +28,8 @@ logger = logging.getLogger("contextstore.operator")
 
 
 REFUSED_S = 10.0
-"""How long a requested change must stay blocked before a warning is created. Many changes become
-possible a moment later."""
+"""How long a requested change, such as a scale-down, must stay blocked before the operator emits a
+Warning event. The delay avoids warnings about brief obstacles."""
 
 
 class Reporter:
@@ -107,8 +108,9 @@ class Reporter:
     async def _report_state(
         self, cluster: Cluster, before: list[Object], conditions: list[Object]
     ) -> None:
-        """Create an event when an operation begins, when something fails, and when the cluster
-        becomes ready."""
+        """Emit a Kubernetes event if the cluster has just become ready, run into a problem, or
+        begun a change such as a scale-up. `before` and `conditions` are its old and new status
+        conditions."""
         known = [one[:2] for one in _headlines(before)]
         for kind, reason, sentence in _headlines(conditions):
             if (kind, reason) not in known:
@@ -132,8 +134,8 @@ class Reporter:
             await self.event(cluster, "Warning", machine_status.MAJORITY, new[0])
 
     async def _report_backups(self, cluster: Cluster, status: Object) -> None:
-        """Warn about a newly failed backup, and about other clusters' backups in the same
-        destination."""
+        """Emit a Warning event if a backup has just failed, or if another cluster's backups have
+        just been found in this cluster's backup location."""
         before, after = cluster.status.get("backup") or {}, status.get("backup") or {}
         if after.get("lastFailure") not in (None, before.get("lastFailure")):
             await self.event(cluster, "Warning", "BackupFailed", after["lastFailure"])
@@ -142,7 +144,8 @@ class Reporter:
             await self.event(cluster, "Warning", FOREIGN_BACKUPS, sentence)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
-        """Create an event when a pod, volume or node is removed, and for a repair."""
+        """Emit a Kubernetes event if the operator's action removes a pod, volume or node, or is
+        part of repairing a lost node."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
         if (is_removal or decision.operation == "Repair") and decision.sentence != self._step:
             self._step = decision.sentence
@@ -169,8 +172,13 @@ class Reporter:
 async def create_event(
     kube: KubeClient, about: tuple[str, Meta], kind: str, reason: str, sentence: str, now: str
 ) -> None:
-    """Create an event of one of our resources and log it. `about` is the resource's kind and
-    metadata; `kind` is Normal or Warning."""
+    """Create a Kubernetes event about one of the operator's custom resources, and log it.
+
+    Args:
+        about: The resource's kind, such as "ContextCluster", and its metadata.
+        kind: The event's type, "Normal" or "Warning".
+        sentence: The event's message.
+    """
     meta = about[1]
     logger.info(
         "%s/%s: %s: %s",
@@ -189,7 +197,8 @@ async def create_event(
 
 
 def _headlines(conditions: list[Object]) -> list[tuple[str, str, str]]:
-    """Summarize a cluster's conditions as events, each a tuple of type, reason and message."""
+    """Pick the most important of a cluster's status conditions: its problems if it has any, or else
+    its readiness. Returns them as `(type, reason, message)` tuples for Kubernetes events."""
     found = {one["type"]: one for one in conditions}
     if problems := [
         ("Normal" if one["reason"] == RECOVERING else "Warning", one["reason"], one["message"])

@@ -35,9 +35,14 @@ class StallTimer:
         errors: Sequence[str],
         lack: Diagnosis | None,
     ) -> ReconcileOutcome:
-        """Add lasting problems to a reconcile's results (`outcome`), and return them. A pod that
-        does not run (`cause`), repeated `errors` and a full disk (`lack`) each set the cluster's
-        `Stalled` condition after a delay."""
+        """Return a copy of `outcome` that marks the cluster as `Stalled` if a problem has lasted so
+        long that the user must act.
+
+        Args:
+            cause: Why a pod is not running, if that is known.
+            errors: This reconcile's error messages.
+            lack: The cluster's worst health problem. Only a full disk counts here.
+        """
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
         if cause is not None and lasted_s >= cause.report_s:
             outcome = replace(outcome, cause=cause)
@@ -54,10 +59,12 @@ class StallTimer:
 
 
 def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
-    """Return for how many seconds the cluster has had the problem `reason` since its spec last
-    changed. Returns a huge number if the status already shows the problem as `Stalled`, so that
-    this condition survives a restart of the operator."""
+    """Return for how many seconds the cluster has had the problem named `reason`. The count
+    restarts when the spec changes. A problem that the status already reports as `Stalled` counts as
+    very old."""
     generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
     lasted_s = stopwatch.read(reason and f"{reason} {generation}")
     is_known = (stalled.get("reason"), stalled.get("observedGeneration")) == (reason, generation)
+    # The stopwatch starts from zero after a restart of the operator, which must not clear
+    # `Stalled`.
     return 1e9 if is_known else lasted_s

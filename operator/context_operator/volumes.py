@@ -50,8 +50,9 @@ async def keep_template(
 async def _look(
     kube: KubeClient, at: tuple[str, str, str], is_done: Callable[[Object | None], bool]
 ) -> Object | None:
-    """Poll an object until `is_done` accepts it or the attempts run out, and return its last
-    state."""
+    """Poll a Kubernetes object until `is_done` returns True for it or the attempts run out. `at` is
+    the object's kind, namespace and name. Returns the object as last read, or None if it does not
+    exist."""
     for _ in range(LOOKS_MAX):
         if is_done(found := await kube.get(*at)):
             break
@@ -82,11 +83,12 @@ async def _release_claims(kube: KubeClient, stateful_set: Object) -> None:
 
 
 async def discard_claims(kube: KubeClient, cluster: Cluster, claims: Sequence[Claim]) -> None:
-    """Delete outdated claims that never had a volume. The StatefulSet creates them again. Raises
-    `KubeError`."""
+    """Delete the PersistentVolumeClaims that never got a volume and may have an outdated size or
+    storage class. The StatefulSet recreates them with the current settings. Raises `KubeError`."""
     for claim in claims:
         if storage.is_discardable(claim, cluster) and not claim.is_deleting:
-            # With the version, a claim that was bound a moment ago stays.
+            # Passing the resource version keeps a claim that was bound a moment ago from being
+            # deleted.
             at = "PersistentVolumeClaim", cluster.metadata.namespace, claim.name
             await kube.delete(*at, claim.uid, version=claim.version)
 

@@ -1,4 +1,5 @@
-"""Reads the Jobs of backups and restores, and the objects that they need."""
+"""Reads the state of backup and restore Jobs, and checks that the Secrets and volumes they need
+exist."""
 
 import json
 
@@ -30,8 +31,11 @@ async def read_state(kube: KubeClient, job: Object, now: str) -> JobState:
 async def check_references(
     kube: KubeClient, namespace: str, destination: Destination
 ) -> tuple[str, str]:
-    """Check that the Secrets and other objects named by a backup destination exist. Returns an
-    error message, which is empty if they do, and a hash of their contents. Raises `KubeError`."""
+    """Check that the Secrets and other objects needed to access a backup destination exist.
+
+    Returns `(error, hash)`. The error message is empty if all exist. The hash covers their
+    contents, so that callers can detect a change. Raises `KubeError`.
+    """
     secret, authority = destination.credentials_secret_ref, destination.ca_secret_ref
     claim = destination.persistent_volume_claim
     needs = [

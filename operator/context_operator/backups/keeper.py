@@ -1,7 +1,8 @@
-"""Runs the ContextBackups of one cluster, one at a time and oldest first.
+"""Runs the backups that ContextBackup resources request for a cluster, one at a time and oldest
+first.
 
-Each Job is named after the uid of its ContextBackup, and its result is recorded before it is
-deleted. So each backup runs once, even if the operator restarts.
+Each backup runs only once, even if the operator restarts. Its Job is named after the resource's
+uid, and a finished Job is deleted only after the result has been recorded.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,7 +24,8 @@ BLOCKED_S = 600.0
 next one in the queue can run."""
 
 FAILED_KEPT, COMPLETED_KEPT = 3, 200
-"""How many failed and how many completed ContextBackups of the schedule are kept."""
+"""How many failed and how many completed scheduled backups stay listed as ContextBackup resources.
+Older resources are deleted."""
 
 
 class BackupKeeper:
@@ -36,8 +38,8 @@ class BackupKeeper:
         self._records = Records(kube, now)
 
     async def keep(self, cluster: Cluster, observed: Observed, image: str) -> BackupSummary:
-        """Update the status of the running backup, and start the next one unless the cluster is
-        paused. Raises `KubeError`."""
+        """Advance a cluster's queue of backups: check on any that is running, and start the next
+        one when possible. Returns a summary for the cluster's status. Raises `KubeError`."""
         meta = cluster.metadata
         backups = [
             one
@@ -73,9 +75,9 @@ class BackupKeeper:
         )
 
     async def _without_copies(self, cluster: Cluster, backups: list[Backup]) -> list[Backup]:
-        """Delete old scheduled ContextBackups that would otherwise run a second time, and return
-        the rest. When a tool such as Velero restores a namespace, finished ContextBackups come back
-        without their status and so look new."""
+        """Delete scheduled ContextBackup resources that a tool such as Velero has restored, and
+        return the other `backups`. Restored ones have lost their status, so they look new and would
+        run a second time."""
         uid = cluster.metadata.uid
         copies = [
             one
@@ -88,8 +90,9 @@ class BackupKeeper:
         return [one for one in backups if one not in copies]
 
     async def _erasures(self, cluster: Cluster, found: Sequence[Object]) -> Object:
-        """Return updates for `status.backup` from the newest erasure Jobs. These Jobs record at the
-        backup destination which data was erased, so that a restore does not bring it back."""
+        """Return the fields of `status.backup` that report on erasure Jobs. An erasure Job writes
+        the list of erased data next to the backups, so that restoring one does not bring that data
+        back."""
         fields: Object = {}
         seen = (cluster.status.get("backup") or {}).get("erasuresTriedAt", "")
         for job in sorted(found, key=lambda job: job["metadata"]["creationTimestamp"]):
@@ -239,7 +242,8 @@ class BackupKeeper:
 def _wait(
     cluster: Cluster, observed: Observed, older: Sequence[Backup], backups: Sequence[Backup]
 ) -> tuple[str, str] | None:
-    """Return the reason and message for why a backup must wait, or None if it can start."""
+    """Check whether a backup must wait, for example because another is running. Returns `(reason
+    code, message)` if so, or None if it can start."""
     name = cluster.metadata.name
     if running := [one.metadata.name for one in backups if phase(one) == RUNNING]:
         return "Queued", f"Waiting for the backup {running[0]}."

@@ -18,7 +18,8 @@ from context_operator.reporter import create_event
 from context_operator.resources.spec import Backup, Object
 
 WARNED = (PRUNE_FAILED, FILES_CORRUPT, "Retrying", "CannotStart")
-"""The status reasons that produce a Warning event even though the backup has not failed."""
+"""The reason codes in a backup's status that are reported as Kubernetes Warning events, even if the
+backup has not failed."""
 
 
 class Records:
@@ -41,8 +42,11 @@ class Records:
     async def write(
         self, backup: Backup, phase: str, reason: str, sentence: str, fields: Object | None = None
     ) -> Backup:
-        """Write a backup's phase, conditions and extra `fields` to its status, and create an event
-        if the reason has changed. Returns the updated backup."""
+        """Update a ContextBackup's status, and return the updated resource.
+
+        `reason` is a short code such as `Queued`, and `sentence` explains it to the user. A changed
+        reason also creates a Kubernetes event. `fields` are any other status fields to set.
+        """
         meta, now = backup.metadata, self._now()
         status = {
             **backup.status,

@@ -1,8 +1,8 @@
-"""Restores the backup that `spec.bootstrap.fromBackup` names into a new cluster, exactly once.
+"""Restores the backup named in `spec.bootstrap.fromBackup` into a new cluster, exactly once.
 
-The ConfigMap `<cluster>-identity`, which lives as long as the volumes, records whether the restore
-is pending or completed. Until it has completed, clients cannot connect, and the operator neither
-syncs policies nor starts backups. The user can cancel it by removing `spec.bootstrap`.
+Until the restore has completed, clients cannot connect, and the operator neither syncs policies nor
+starts backups. The user can cancel the restore by removing `spec.bootstrap`. Progress is recorded
+in the ConfigMap `<cluster>-identity`, which is kept as long as the cluster's volumes.
 """
 
 import json
@@ -36,8 +36,10 @@ AGAIN = (
 
 class NoSource(Exception):
     """The backup to restore cannot be found or used. The message tells the user what to do.
-    `reason` is a code for the cluster's status, such as `BackupNotFound`, or empty if the backup is
-    only unfinished."""
+
+    `reason` is a code for the cluster's status, such as `BackupNotFound`. It is empty if the
+    restore merely has to wait for the backup to finish.
+    """
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -71,9 +73,8 @@ class Restorer:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Start or check the Job that restores a backup into the cluster. Returns this reconcile's
-        results (`outcome`), with the restore's progress and any problem that the user must
-        solve."""
+        """Start the Job that restores a backup into the cluster, or check on its progress. Returns
+        a copy of `outcome` with the restore's status added."""
         if await self._restart_if_empty(cluster, identity_map, observed, outcome):
             sentence = "All volumes are empty, so the cluster starts again from its last backup."
             about = "ContextCluster", cluster.metadata
@@ -127,9 +128,12 @@ class Restorer:
     async def _restart_if_empty(
         self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
-        """Request a restore from backup if the ContextCluster was recreated and all its volumes are
-        empty, as after Velero has restored only the Kubernetes objects. The cluster gets a new id.
-        Returns whether a restore was requested."""
+        """Start over from a backup if a recreated ContextCluster finds all its volumes empty.
+        Returns whether a restore was requested.
+
+        This happens when a tool such as Velero restores the Kubernetes objects but not the data.
+        The cluster gets a new id.
+        """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         # If this same resource has served data before, its volumes may still exist somewhere. That
         # case is left to the user.
@@ -157,7 +161,8 @@ class Restorer:
     async def _cancel(
         self, cluster: Cluster, job: Object | None, admin: OperatorAdmin | None
     ) -> str:
-        """Take the next step in cancelling the restore, and return a status message."""
+        """Take the next step in cancelling a restore from backup: stop its Job, then remove the
+        contexts restored so far. Returns a progress message for the user."""
         meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
         if job is not None:
             await self._kube.delete("Job", meta.namespace, name, job["metadata"]["uid"])
@@ -198,7 +203,9 @@ class Restorer:
         return job
 
     async def _source(self, cluster: Cluster) -> tuple[Destination, str]:
-        """Return the location and name of the backup to restore. Raises `NoSource`."""
+        """Return the location and name of the backup that the cluster's spec asks to restore. An
+        empty name means the newest backup. Raises `NoSource` if the backup is missing or
+        incomplete."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         assert wished is not None
         if (source := backup_jobs.restore_source(cluster)) is not None:
@@ -223,8 +230,8 @@ class Restorer:
         raise NoSource("", f"The restore waits for ContextBackup {name}.")
 
     async def _final_status(self, cluster: Cluster, identity_map: Object) -> Object:
-        """Return `status.restore` for a cluster with no pending restore, and create an event if its
-        phase has changed."""
+        """Return the cluster's `status.restore`, which tells the user whether a restore from backup
+        was completed, skipped or cancelled. A change is also announced in a Kubernetes event."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         if recorded := identity_map["data"].get(names.RESTORE):
             fields = {"phase": COMPLETED, **json.loads(recorded)}
@@ -273,7 +280,8 @@ def _with_job_problem(
     state: job_state.Active | job_state.Blocked | job_state.Failed,
     name: str,
 ) -> ReconcileOutcome:
-    """Return `outcome` with the status of a restore Job that is retrying, blocked or failed."""
+    """Return a copy of `outcome` that tells the user why the Job restoring a backup is retrying,
+    cannot start, or has failed. `name` is the Job's name."""
     if isinstance(state, job_state.Active):
         return _with_phase(outcome, RUNNING, f"Restoring again after: {state.cause}")
     if isinstance(state, job_state.Blocked):

@@ -14,12 +14,15 @@ from context_operator.resources.spec import Cluster
 async def read_keys(
     kube: KubeClient, cluster: Cluster, issued: Collection[str], *, has_begun: bool, news: list[str]
 ) -> list[str]:
-    """Read the clients' API keys from the operator's generated Secret and from the user's Secret.
-    Returns one line per key, for the file of keys that the nodes accept.
+    """Read clients' API keys from the Secret that the operator generates and the one that the user
+    supplies. Returns one line per key, in the format of the nodes' API key file.
 
-    A missing generated key is created, with a warning in `news` if the cluster has already started.
-    `issued` holds the key ids that ContextKey resources have taken. Raises `KubeError`, or
-    `Unusable` for invalid keys.
+    Raises `Unusable` if the keys are invalid, and `KubeError` if a request fails.
+
+    Args:
+        issued: The key ids that ContextKey resources already use, which must not be repeated.
+        has_begun: Whether the cluster has started before.
+        news: Receives a warning if such a cluster had lost its generated key and got a new one.
     """
     auth = cluster.spec.auth
     generated: dict[str, str] = {}
@@ -55,9 +58,12 @@ async def read_keys(
 def previous_keys(
     cluster: Cluster, file: Sequence[str], issued: Collection[str], operator_key: str
 ) -> list[str]:
-    """Return the clients' API keys to keep accepting while the user's Secret of keys is invalid.
-    They come from `file`, the lines of the nodes' current list of keys. The keys of ContextKey
-    resources (`issued`) are left out, because they are managed separately."""
+    """Return the client API keys that the nodes already accept, as a fallback for when the user
+    supplies invalid new ones.
+
+    `file` holds the lines of the nodes' current API key file. Keys with an id in `issued` are left
+    out, because ContextKey resources manage those.
+    """
     # Turning off `generateKey` must revoke that key even while the user's Secret is invalid.
     retired = [] if cluster.spec.auth.generate_key else identity.client_lines("\n".join(file))
     return [
@@ -85,7 +91,8 @@ def _for_clients(file: Sequence[str], operator_key: str) -> Sequence[str]:
     """Return the lines of the nodes' API key file, without the keys of the operator and its backup
     Jobs."""
     own = {identity.parse_line(line).id for line in identity.with_operator([], operator_key)}
-    # The last line is the probe key. Its id varies, so it is dropped by position.
+    # The last line is the key with which the operator tests that a node has loaded the file. Its id
+    # varies, so it is dropped by position.
     return [line for line in file[:-1] if identity.parse_line(line).id not in own]
 
 

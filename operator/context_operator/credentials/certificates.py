@@ -1,7 +1,8 @@
-"""Creates and checks certificates in PEM form.
+"""Creates and checks TLS certificates in PEM form.
 
-Profiles follow RFC 5280 §4.2, strictly enough for Python's VERIFY_X509_STRICT. Keys are ECDSA on
-P-256, which all clients of the last ten years accept, and come from the system's randomness.
+The certificates follow RFC 5280 §4.2 closely enough to pass Python's VERIFY_X509_STRICT. Keys are
+generated from the system's random source and use ECDSA on P-256, which all clients of the last ten
+years accept.
 """
 
 import ipaddress
@@ -56,8 +57,8 @@ def _authority(subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: datetim
 
 
 def issue(authority: Pair, hosts: Iterable[str], now: datetime) -> Pair:
-    """Issue a certificate for both servers and clients. `hosts` are DNS names, whose first label
-    may be `*`, and IP addresses."""
+    """Issue a TLS certificate signed by the CA `authority`, valid for both server and client
+    authentication. `hosts` may contain DNS names, wildcard names and IP addresses."""
     hosts = list(hosts)
     signer = x509.load_pem_x509_certificate(authority.certificate.encode())
     signing_key = _signing_key(authority)
@@ -81,8 +82,8 @@ def issue(authority: Pair, hosts: Iterable[str], now: datetime) -> Pair:
 
 
 def is_good(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> bool:
-    """Whether a certificate can stay in use: it matches its key, authority and hosts, and has a
-    third of its life left."""
+    """Return whether a TLS certificate can stay in use without renewal. It must match its private
+    key, be signed by `authority`, cover all `hosts`, and have over a third of its lifetime left."""
     try:
         _check_form(pair, authority, hosts, now)
     except BadCertificate:
@@ -195,9 +196,11 @@ def _check_handshake(pair: Pair, authority: str) -> None:
 
 
 def _handshake(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> None:
-    """Make a TLS handshake. Raises `ssl.SSLError`."""
+    """Run a TLS handshake in memory between a server (`accepting`) and a client (`dialing`). Raises
+    `ssl.SSLError` if it fails."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [dialing.wrap_bio(down, up), accepting.wrap_bio(up, down, server_side=True)]
+    # The two sides take turns, each going as far as it can with the bytes it has received.
     for side in sides * 3:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()

@@ -1,11 +1,13 @@
-"""Issues API keys for apps, which request them with ContextKey resources.
+"""Issues API keys to apps. An app requests a key with a ContextKey resource, and receives it in a
+Secret.
 
-A key's id is first written to the resource's status. Then the nodes get the key, and finally the
-app's Secret does. The nodes' list of keys is rebuilt from the existing resources, so deleting a
-resource revokes its key, even if the operator was down at the time.
+The operator records the key's id in the resource's status, sends the key to the nodes, and only
+then writes the Secret. The nodes' list of keys is always rebuilt from the existing resources, so
+deleting a resource revokes its key even if the operator is down at that moment.
 
-Secrets of other owners are never changed. A Secret without an owner is adopted if the resource is
-annotated with its hash, which shows that both were restored from the same backup.
+A Secret that belongs to someone else is never changed. Restoring a namespace from a backup can
+leave a Secret without an owner. A ContextKey takes such a Secret back only if it has the Secret's
+hash in an annotation.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -33,12 +35,12 @@ changed or deleted the Secret."""
 
 ACCEPTED = "AcceptedByAllNodes"
 STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused", "KeyInvalid", "KeyIdRefused")
-"""The errors in issuing an app's API key that only the user can fix. They set the `Stalled`
-condition of the ContextKey resource at once."""
+"""The reason codes for errors that block an app's API key until the user fixes them. Any of them
+immediately marks the ContextKey resource as `Stalled`."""
 KEY_MISSING = "KeySecretMissing"
-"""The status reason when a ContextKey should take its API key from a Secret (`spec.keySecretRef`)
-that is missing. The user is asked to act only after a delay, because another controller may be
-about to create the Secret."""
+"""The reason code reported when the user has named a Secret to take an API key from, but the Secret
+is missing. It counts as an error only after a delay, because another controller may be about to
+create the Secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,15 +52,15 @@ class Delivery:
     trust: str
     """The CA certificates that apps should trust, as PEM. Empty without TLS."""
     late: Sequence[int]
-    """The numbers of the pods that may not have loaded the newest API keys yet."""
+    """The pods that may not have loaded the newest API keys yet, by StatefulSet index."""
     ready: Collection[int]
-    """The numbers of the pods that are ready, and so receive requests."""
+    """The pods that are ready to receive requests, by StatefulSet index."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Issued:
-    """The API keys that this reconcile has prepared for one ContextKey resource, and any problems
-    with them. Kept until the app's Secret is written."""
+    """An API key that has been prepared for an app and is waiting to be written to the app's
+    Secret, along with any problem that prevents this."""
 
     key: ContextKey
     problem: Diagnosis | None
@@ -71,10 +73,11 @@ class _Issued:
     """The Secret into which the app's API key should be written, if it exists already. It may
     belong to someone else."""
     hashes: dict[str, str] = field(default_factory=dict)
-    """The hashes of the ContextKey's valid API keys, by key id."""
+    """The hashes of all API keys that the app may use, by key id. After a rotation, these include
+    old keys that have not expired yet."""
     lines: Sequence[str] = ()
     was_accepted: bool = False
-    """Whether all nodes have already accepted the ContextKey's current keys and permissions."""
+    """Whether all nodes are already known to accept this API key with its current permissions."""
 
 
 class ContextKeyKeeper:
@@ -88,7 +91,8 @@ class ContextKeyKeeper:
         self._kube, self._now = kube, now
         self._issued: list[_Issued] = []
         self._secrets: dict[tuple[str, str], tuple[Object, str]] = {}
-        """A cache of Secrets and the time each was read, by ContextKey uid and Secret name."""
+        """Recently read Secrets with apps' API keys, cached to save requests. Maps `(ContextKey
+        uid, Secret name)` to `(Secret, time read)`."""
         self._holders: dict[str, str] = {}
         """Maps the id of each API key in use to the name of the ContextKey resource that owns it.
         The name is empty for a key that comes from no such resource."""
@@ -102,11 +106,12 @@ class ContextKeyKeeper:
     async def lines(
         self, cluster: Cluster, operator_key: str, before: Mapping[str, str], others: Sequence[str]
     ) -> list[str]:
-        """Prepare the API keys that ContextKey resources request, and return them as lines for the
-        file of keys that the nodes accept. A resource with an invalid spec keeps its current keys.
+        """Prepare the API keys that apps have requested with ContextKey resources. Returns one line
+        per key, in the format of the nodes' API key file.
 
-        `before` holds the resources' current lines by key id, and `others` the lines of all other
-        keys.
+        Args:
+            before: The lines that the file now has for ContextKeys, by key id.
+            others: The lines for all other client keys, whose ids must not be reused.
         """
         keys = await list_keys(self._kube, cluster.metadata.namespace, cluster.metadata.name)
         self._issued, now = [], self._now()
@@ -123,13 +128,13 @@ class ContextKeyKeeper:
         return [line for one in self._issued for line in one.lines]
 
     def forget(self) -> None:
-        """Discard the API keys prepared for apps, so that `publish` hands out none. Used during a
-        restore, when the nodes accept no app's key."""
+        """Discard any API keys that are waiting to be handed to apps. Used while a backup is being
+        restored, when apps must not have access."""
         self._issued = []
 
     async def publish(self, cluster: Cluster, delivery: Delivery) -> None:
-        """Write the Secret of each ContextKey whose key works on all ready nodes, and update every
-        ContextKey's status."""
+        """Hand each app its API key by writing it to the app's Secret, once all ready nodes accept
+        the key. Also updates the status of every ContextKey resource."""
         is_usable = bool(delivery.ready) and not set(delivery.ready) & set(delivery.late)
         for one in self._issued:
             key, state, now = one.key, one.problem, self._now()
@@ -151,8 +156,8 @@ class ContextKeyKeeper:
     async def _issue(
         self, cluster: Cluster, key: ContextKey, operator_key: str, before: Mapping[str, str]
     ) -> _Issued:
-        """Work out a ContextKey's current API key, and which of its replaced keys are still valid.
-        Records their ids in the resource's status."""
+        """Prepare the API key that a ContextKey resource requests, rotating it if needed. The ids
+        of this key and of any old keys that are still valid are saved in the resource's status."""
         secret, now = await self._read_secret(key, key.secret_name), self._now()
         # A hash without a status means a restored resource, whose Secret may still be on its way.
         is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
@@ -178,6 +183,7 @@ class ContextKeyKeeper:
         try:
             lines = [context_key.line(key, *one) for one in hashes.items()]
         except ValueError as error:
+            # An invalid spec leaves the resource's existing keys and permissions as they are.
             lines = [before[one] for one in hashes if one in before]
             stays = " The key keeps its previous rights." if lines else ""
             problem = Diagnosis("InvalidSpec", f"The spec is invalid: {error}.{stays}")
@@ -189,8 +195,12 @@ class ContextKeyKeeper:
     async def _given(
         self, key: ContextKey, published: Mapping[str, str]
     ) -> tuple[str, Diagnosis | None]:
-        """Read the user's own API key from `keySecretRef`. Returns the key, or the reason why it
-        cannot be used. `published` holds the hashes of the keys that apps already have, by id."""
+        """Read an API key that the user has supplied through `spec.keySecretRef`.
+
+        Returns `(key, None)`, or `("", problem)` if the key cannot be used. `published` maps the
+        ids of keys already given to the app to their hashes, so that no id is reused for a
+        different key.
+        """
         if (ref := key.spec.key_secret_ref) is None:
             return "", None
         found = await self._read_secret(key, ref.name)
@@ -253,7 +263,8 @@ class ContextKeyKeeper:
     async def _write_secret(
         self, cluster: Cluster, one: _Issued, record: context_key.Record, delivery: Delivery
     ) -> Diagnosis | None:
-        """Create or update a ContextKey's Secret. Returns the reason if that fails."""
+        """Write an app's API key and connection details to the app's Secret, creating the Secret if
+        needed. Returns None on success, or else what went wrong."""
         key, held = one.key, _entries(one.secret)
         wanted = {
             URL: delivery.url,
@@ -291,9 +302,9 @@ class ContextKeyKeeper:
         return None
 
     async def _annotate(self, key: ContextKey, secret_hash: str) -> Diagnosis | None:
-        """Store the hash of an app's Secret on its ContextKey resource, so that the two can be
-        matched after a restore of the namespace. Returns the error if Kubernetes rejects the
-        change."""
+        """Annotate a ContextKey resource with the hash of its Secret. If both are later restored
+        from a backup, the hash proves that they belong together. Returns the error if Kubernetes
+        rejects the annotation."""
         meta = key.metadata
         if meta.annotations.get(names.SECRET_HASH) != secret_hash:
             body = {"metadata": {"uid": meta.uid, "annotations": {names.SECRET_HASH: secret_hash}}}
@@ -353,7 +364,9 @@ async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
 
 
 def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagnosis | None:
-    """Return why a ContextKey may not write the Secret that it names, or None if it may."""
+    """Check whether an app's API key may be written to the Secret that the app has asked for.
+    Returns None if so, and otherwise the problem, such as that the Secret belongs to someone
+    else."""
     name, ref = key.secret_name, key.spec.key_secret_ref
     if ref is not None and ref.name == name:
         sentence = f"Secret {name} is used by spec.keySecretRef; set another spec.secretName."
@@ -391,8 +404,12 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
 def _published(
     key: ContextKey, secret: Object | None, held: str
 ) -> tuple[context_key.KeyStatus, dict[str, str]]:
-    """Find out from an app's Secret which API keys the app has been given. Returns the ContextKey's
-    status, and the hashes of those keys by id. `held` is the API key now in the Secret."""
+    """Read an app's Secret to find out which API keys the app has been given. `held` is the key now
+    in the Secret.
+
+    Returns the ContextKey resource's status (rebuilt from the Secret if it was lost), and a dict
+    from key id to key hash.
+    """
     status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
     if secret is None or (record := context_key.read_record(key, secret)) is None:
         return status, {}

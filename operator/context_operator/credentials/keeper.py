@@ -38,9 +38,11 @@ class Credentials:
 
     access: NodeAccess
     errors: list[str]
-    """Error messages about invalid credentials from the user. The previous values stay in use."""
+    """Error messages about invalid keys or certificates that the user has supplied. The cluster
+    keeps using the previous ones."""
     news: list[str]
-    """Warnings for the user that a missing API key was generated again."""
+    """Warnings to tell the user that the Secret with the generated client API key was missing, and
+    has been recreated with a new key."""
     revoked: list[str]
     """A message for each API key that has just been revoked."""
     pending: list[str]
@@ -48,8 +50,8 @@ class Credentials:
     files: str
     """A hash of the credential files that pods mount."""
     probe: str
-    """An API key for testing whether a node has loaded the newest list of API keys, because only
-    that list contains it. Empty if the list has no such key."""
+    """A special API key that appears only in the newest list of accepted keys. The operator tries
+    it on a node to learn whether the node has loaded that list. Empty if there is no such key."""
     lacks_certificate: bool = False
     """Whether the user has asked for TLS for clients, but there is no usable certificate yet."""
 
@@ -60,13 +62,15 @@ class _KeyFile:
 
     lines: list[str]
     issued: dict[str, str]
-    """The entries for the API keys that apps have requested with ContextKey resources, by key
-    id."""
+    """The lines of the API key file that were generated for ContextKey resources, by key id."""
 
 
 class CredentialKeeper:
-    """Manages a cluster's credentials. `apply` applies a Kubernetes object. `crash` is a hook with
-    which tests end the process between two writes."""
+    """Creates and renews a cluster's API keys, TLS certificates and shared secrets.
+
+    `apply` is the function used to write Kubernetes objects. `crash` is a test hook for simulating
+    an operator crash.
+    """
 
     def __init__(
         self,
@@ -85,9 +89,11 @@ class CredentialKeeper:
         """Create or update the cluster's secrets, API keys and certificates. Raises `Unusable` if
         one that the pods need is missing or invalid.
 
-        `has_begun` says that the cluster has started before, and `is_plain` that it now serves
-        clients without TLS. While `is_restoring`, the nodes accept no app's key, so that no write
-        disturbs the restore.
+        Args:
+            has_begun: Whether the cluster has started before.
+            is_plain: Whether the cluster currently serves clients without TLS.
+            is_restoring: Whether a backup is being restored. If so, apps' keys are disabled so
+                that no write disturbs the restore.
         """
         operator_key = await self._secret(cluster, has_begun)
         if cluster.spec.gateway is not None:
@@ -155,9 +161,8 @@ class CredentialKeeper:
     # --- secrets and keys ---------------------------------------------------------------------
 
     async def _secret(self, cluster: Cluster, has_begun: bool) -> str:
-        """Return the operator's API key, and create it if it is missing. Also creates the nodes'
-        shared secret, but only for a new cluster, because running nodes would reject a different
-        one."""
+        """Return the operator's API key, creating it if it is missing. For a new cluster, also
+        create the secret with which nodes authenticate each other."""
         meta = cluster.metadata
         name = names.secrets(meta.name)
         found = await self._get("Secret", cluster, name)
@@ -165,6 +170,7 @@ class CredentialKeeper:
             await keep_owner(self._kube, cluster, found, is_owned=identity.is_owned(cluster))
         held = entries(found)
         if "cluster-secret" not in held:
+            # Running nodes would reject a peer that has a newly generated secret.
             if has_begun:
                 raise Unusable(
                     f"Secret {name} is missing or has no entry cluster-secret, with which nodes"
@@ -194,11 +200,12 @@ class CredentialKeeper:
             await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
 
     async def rotate_secret(self, cluster: Cluster, accepted: Collection[tuple[str, ...]]) -> str:
-        """Take the next step in rotating the nodes' shared secret, if the user has asked for that.
-        Returns a description of the step, or an empty string.
+        """Take the next step in rotating the secret with which nodes authenticate each other, if
+        the user has requested a rotation. Returns a description of the step, or "" if none was
+        taken.
 
-        `accepted` holds, for each node, the fingerprints of the secrets that it accepts. They are
-        empty for a node that does not respond.
+        `accepted` has one tuple per node, with the fingerprints of the secrets that the node
+        accepts. The tuple is empty if the node does not respond.
         """
         wish = cluster.metadata.annotations.get(names.ROTATE_SECRET)
         if not accepted:
@@ -269,8 +276,9 @@ class CredentialKeeper:
         return errors
 
     async def _key_file(self, cluster: Cluster) -> _KeyFile:
-        """Read the list of API keys that the nodes currently accept. The result is empty if its
-        Secret is missing, damaged or not the operator's."""
+        """Read the list of API keys that the nodes accept, from the Secret that they mount. Returns
+        an empty list of keys if the Secret is missing, malformed or was not created by the
+        operator."""
         name = cluster.metadata.name
         found = await self._get("Secret", cluster, names.keys(name))
         if found is None or not names.is_ours(found, name):

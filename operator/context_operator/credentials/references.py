@@ -26,7 +26,8 @@ async def missing_secrets(kube: KubeClient, cluster: Cluster) -> list[str]:
 
 
 def _references(cluster: Cluster) -> Iterator[tuple[str, str, str]]:
-    """Yield the spec's references to Secrets as (field path, Secret name, required entry or "")."""
+    """Yield the references to Secrets in a cluster's spec, as `(spec field, Secret name, key)`. The
+    key is "" if no particular key is required in the Secret."""
     spec = cluster.spec
     for field, service in (
         ("archive.postgres", spec.archive.postgres),

@@ -1,7 +1,8 @@
 """Manages the nodes' two TLS certificates: one for connections between nodes, and one for clients.
 
 They have separate certificate authorities (CAs), so changing `spec.tls` never affects connections
-between nodes. A new CA is trusted before any node uses it, and the old CA until no node does.
+between nodes. When a CA is replaced, both the old and the new one are trusted until all nodes have
+switched.
 """
 
 from collections.abc import Awaitable, Callable
@@ -27,7 +28,8 @@ PEERS_AGAIN = timedelta(seconds=30)
 renewal."""
 
 CHECK_AGAIN = timedelta(minutes=10)
-"""Time after which a valid certificate is checked again, because it can expire."""
+"""How long the operator trusts a successful check of the user's TLS certificate. It then checks
+again, in case the certificate has expired."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +55,11 @@ class TlsKeeper:
     ) -> None:
         self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
         self._passed: tuple[object, datetime] | None = None
-        """The user's certificate that last passed validation, with its CA and hosts, and the time
-        of that check."""
+        """Caches the last successful validation of the user's TLS certificate, so that it is not
+        repeated on every reconcile. Holds the validated inputs and the time."""
         self._peers_kept: tuple[str, datetime] | None = None
-        """The cluster's uid, and when the certificate for connections between nodes was last
-        checked."""
+        """When the node-to-node TLS certificate was last checked for renewal, as `(cluster uid,
+        time)`. Used to avoid checking on every reconcile."""
 
     async def keep_for_peers(self, cluster: Cluster) -> None:
         """Create or renew the certificate for connections between nodes. Raises `Unusable` if the
@@ -106,7 +108,9 @@ class TlsKeeper:
     async def _given(
         self, cluster: Cluster, mounted: MountedTls | None, now: datetime, is_in_use: bool
     ) -> tuple[Pair, str]:
-        """Return the certificate that `spec.tls` asks for, and its CA certificates."""
+        """Return the TLS certificate that nodes should present to clients, and its CA certificates.
+        Depending on `spec.tls.mode`, it comes from the operator's own CA, cert-manager or the
+        user's Secret."""
         if cluster.spec.tls.mode == "SelfSigned":
             signer = names.authority_key(cluster.metadata.name)
             return await self._self_signed(cluster, signer, tls.hosts(cluster), mounted, now)
@@ -146,8 +150,9 @@ class TlsKeeper:
         mounted: MountedTls | None,
         now: datetime,
     ) -> tuple[Pair, str]:
-        """Return a certificate for `hosts`, and the certificate of the CA in Secret `name` that
-        signed it. Creates or renews both as needed."""
+        """Return a TLS certificate for `hosts`, together with the certificate of the operator's own
+        CA that signed it. Both are created or renewed as needed. The CA is stored in the Secret
+        `name`."""
         found = await self._get("Secret", cluster, name)
         if found is None:
             made = certificates.make_authority(name, now)
@@ -193,11 +198,11 @@ class TlsKeeper:
 
 
 def rotate(mounted: MountedTls | None, pair: Pair, authority: str, now: datetime) -> MountedTls:
-    """Return the TLS files for the next step of a rotation to the certificate `pair`, which the CA
-    `authority` has signed.
+    """Return the TLS files that nodes should have next while they switch from their current files
+    (`mounted`) to a new certificate (`pair`) and its CA (`authority`).
 
-    So that no connection breaks, nodes first trust both CAs, then use the new certificate, and
-    finally trust only the new CA. A renewal by the same CA takes one step.
+    A change of CA takes three steps, so that no connection breaks: trust both CAs, use the new
+    certificate, and drop the old CA. A renewal by the same CA takes one step.
     """
     at = f"{now:%Y-%m-%dT%H:%M:%SZ}"
     if mounted is None:

@@ -83,8 +83,11 @@ def stored_fields(result: Object) -> Object:
 
 
 def pruned(backups: Sequence[Backup], removed: Sequence[str]) -> list[Backup]:
-    """Return the completed ContextBackups whose data has been pruned: those named in `removed`, and
-    all older ones of the same cluster and destination. `backups` must be sorted oldest first."""
+    """Return the ContextBackup resources whose backups no longer exist in storage.
+
+    `removed` names backups that were just deleted as too old. Any still older backups of the same
+    cluster and destination count as deleted too. `backups` must be sorted oldest first.
+    """
     gone: list[Backup] = []
     series: list[object] = []
     for backup in reversed([one for one in backups if phase(one) == COMPLETED]):
@@ -129,11 +132,11 @@ def erasure_fields(state: job_state.JobState, created_at: str, destination: str)
 def summarize(
     cluster: Cluster, backups: Sequence[Backup], observed: Observed, erasures: Object
 ) -> BackupSummary:
-    """Compute a cluster's `status.backup`, with its last successful and last failed backup, and its
+    """Summarize a cluster's backups for its status: the last success, the last failure, and the
     `BackupHealthy` condition.
 
-    `backups` are the cluster's ContextBackup resources. `erasures` holds further status fields, on
-    whether the list of erased data was saved with the backups.
+    `erasures` holds extra fields to include in `status.backup`. They report on the Job that saves a
+    list of erased data next to the backups.
     """
     # A cluster that has started over under a new id must not claim its predecessor's backups.
     is_same = observed.cluster_id in ("", cluster.status.get("clusterId"))
@@ -197,9 +200,12 @@ def _condition(
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
-    """Return whether recreating an already restored cluster would bring back outdated data. That is
-    so if `spec.bootstrap.fromBackup` still names a specific backup, or a location other than
-    `where`, to which new backups go."""
+    """Return whether a cluster that was restored from a backup would get outdated data if it were
+    recreated from the same spec.
+
+    This happens unless `spec.bootstrap.fromBackup` asks for the newest backup at `where`, the
+    location of the cluster's own backups.
+    """
     wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
     if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):
         return False

@@ -29,8 +29,8 @@ SLOW_S = 600.0
 cluster's status asks the user to act."""
 
 CHANGES = ("Bootstrap", "ScaleUp", "RollingUpdate")
-"""The operations that start pods with an untested spec. A pod that fails during one probably fails
-because of the spec."""
+"""The cluster operations that start pods from a spec that may never have worked. If a pod fails
+during one of them, the operator suspects the spec rather than the infrastructure."""
 
 MACHINE_COMING = ("TriggeredScaleUp", "Nominated")
 """The pod events which show that Cluster Autoscaler or Karpenter is adding a machine."""
@@ -40,17 +40,19 @@ IMAGE_ERRORS = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImag
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """Events and dry-run errors that help to explain why pods are not running."""
+    """Clues to why pods are not running: their Kubernetes events, and the errors from trying to
+    create missing pods as a dry run."""
 
     rejections: Mapping[int, str] = field(default_factory=dict)
-    """Why the API server refuses to create a missing pod or its volume claim, by pod number."""
+    """The API server's error for each pod that cannot be created, or whose volume claim cannot be.
+    Keyed by the pod's StatefulSet index."""
     events: Mapping[str, Sequence[Object]] = field(default_factory=dict)
     """The events of each pod or volume claim by its uid, oldest first."""
 
 
 def suspects(desired: Desired, observed: Observed) -> list[int]:
-    """Return the numbers of the missing or unready pods whose failure should be diagnosed. Skips
-    pods that are about to be replaced anyway, and pods on a lost machine."""
+    """Return the StatefulSet indexes of the missing or unready pods that are worth diagnosing.
+    Skips pods that are about to be replaced anyway, and pods whose machine is unreachable."""
     if observed.is_hibernating:
         return []
     pods = {pod.ordinal: pod for pod in observed.pods}
@@ -68,8 +70,8 @@ def suspects(desired: Desired, observed: Observed) -> list[int]:
 
 
 class Causes:
-    """Diagnoses why pods are not running, from the objects that one reconcile has read. `now` is
-    RFC 3339."""
+    """Diagnoses why a cluster's pods are not running, from their status, volume claims and events.
+    `now` is the current time as an RFC 3339 string."""
 
     def __init__(
         self,
@@ -188,7 +190,9 @@ class Causes:
         )
 
     def _stuck(self, pod: Pod, found: Object, subject: str) -> Cause | None:
-        """Diagnose a pod from its events, for when its status shows no error."""
+        """Search a pod's Kubernetes events for why it is stuck, such as a failed volume mount.
+        Returns None if they show no cause. `subject` is the opening phrase of the resulting
+        message."""
         name, events = found["metadata"]["name"], self._evidence.events.get(pod.uid) or [{}]
         advice = f"See `kubectl describe pod {name}`."
         if (found.get("status") or {}).get("phase") == "Pending":
@@ -206,7 +210,7 @@ class Causes:
         return None
 
     def _said(self, uid: str, *reasons: str) -> str:
-        """Return the message of an object's newest event with one of these reasons, or an empty
-        string."""
+        """Return the message of the newest Kubernetes event about the object `uid` that has one of
+        these `reasons`. Returns "" if there is none."""
         events = reversed(self._evidence.events.get(uid, ()))
         return next((one.get("message", "") for one in events if one.get("reason") in reasons), "")

@@ -1,4 +1,5 @@
-"""Computes the `GatewayHealthy` condition, and the gateway's effect on the cluster's `Ready`."""
+"""Reports the health of a cluster's gateway in the ContextCluster's `GatewayHealthy` and `Ready`
+conditions."""
 
 from context_operator.planning.health import find_condition, is_settled
 from context_operator.planning.service_health import GATEWAY, RUNBOOK
@@ -28,8 +29,11 @@ def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, 
 
 
 def lack(cluster: Cluster, state: GatewayState) -> Diagnosis | None:
-    """Return why the gateway keeps the cluster from being `Ready`: it is down, cannot reach the
-    nodes, or is being updated. Returns None otherwise, even if the model server is failing."""
+    """Return the gateway problem that keeps the cluster from being `Ready`, or None.
+
+    It is a problem if the gateway is down, cannot reach the nodes, or is still being updated. A
+    failing model server does not count.
+    """
     if not _is_wanted(cluster):
         return None
     if (found := _outage(cluster, state)) is not None:

@@ -25,12 +25,12 @@ RECOVERING = "Recovering"
 starting or replicas catching up."""
 
 ENDING = ("ForeignVolumes", "DataMissing")
-"""The status reasons for volumes that hold another cluster's data or have lost their data. The
-cluster cannot serve at all until the user fixes that."""
+"""The reason codes for problems that stop the whole cluster until the user fixes them: its volumes
+belong to another cluster, or have all lost their data."""
 
 STALLING = (*ENDING, "RebalanceDisabled")
-"""The status reasons for obstacles that only the user can remove, such as lost volumes. They set
-the cluster's `Stalled` condition."""
+"""The reason codes for problems that only the user can fix, such as lost volumes. When one of them
+blocks the operator, the ContextCluster is marked as `Stalled`."""
 
 
 def is_settled(cluster: Cluster) -> bool:
@@ -48,9 +48,8 @@ def was_available(cluster: Cluster) -> bool:
 
 
 def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
-    """Return the reason and message for the cluster's `Stalled` condition, which lists the problems
-    that only the user can solve, or None if there are none. Of several problems, the first gives
-    the reason, and their messages are joined."""
+    """Collect the problems that only the user can fix into one reason code and message, for the
+    ContextCluster's `Stalled` condition. Returns None if there are no such problems."""
     rejection, volumes = outcome.decision.rejection, outcome.volumes
     declared = (
         rejection if rejection is not None and rejection.reason in STALLING else None,
@@ -61,6 +60,7 @@ def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
     found = [one for one in declared if one is not None]
     if not found:
         return None
+    # A condition has room for only one reason, so the first problem supplies it.
     return Diagnosis(found[0].reason, " ".join(dict.fromkeys(one.sentence for one in found)))
 
 
@@ -117,8 +117,8 @@ def _is_expected(
 def pending(
     cluster: Cluster, desired: Desired, observed: Observed, outcome: ReconcileOutcome
 ) -> Diagnosis | None:
-    """Describe the first part of the spec that has not taken effect yet, or return None if all of
-    it has."""
+    """Return what the cluster is still waiting for before it matches its spec, such as a scale-up
+    or a rolling update. Returns None if nothing is pending."""
     decision, settled, size = outcome.decision, is_settled(cluster), observed.set_replicas or 0
     if outcome.error and not settled:
         return Diagnosis("NotReconciled", outcome.error)

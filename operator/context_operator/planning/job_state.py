@@ -16,14 +16,16 @@ CAUSE_CHARS_MAX = 600
 
 @dataclass(frozen=True, slots=True)
 class Active:
-    """The Job runs, or will try again. `cause`: why the last attempt failed, if one did."""
+    """The state of a backup or restore Job that is running or about to retry. If an earlier attempt
+    failed, `cause` is its error message."""
 
     cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """The Job's container has not started for `waited_s`, which is longer than usual."""
+    """The state of a backup or restore Job whose container is taking unusually long to start.
+    `cause` says why, and `waited_s` is how long it has waited."""
 
     cause: str
     waited_s: float
@@ -31,8 +33,11 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class Succeeded:
-    """A backup or restore Job has succeeded. `result` is its command's JSON output. `removed` names
-    the old backups that the Job deleted; a long list is cut to its newest names."""
+    """The state of a backup or restore Job that has succeeded.
+
+    `result` is the JSON that the Job printed. `removed` names the old backups that it deleted
+    afterwards (only the newest, if there were many). `prune_error` is set if deleting them failed.
+    """
 
     result: Object
     removed: tuple[str, ...] = ()
@@ -52,7 +57,8 @@ JobState = Active | Blocked | Succeeded | Failed
 
 
 def job_state(job: Object, pods: Sequence[Object], now: str) -> JobState:
-    """Derive the state of a Job from its status and its pods. `now` is RFC 3339."""
+    """Work out whether a backup or restore Job is active, blocked, succeeded or failed. `now` is
+    the current time as an RFC 3339 string."""
     pods = sorted(pods, key=lambda pod: pod["metadata"]["creationTimestamp"])
     # The container counts, not the pod: an injected sidecar may keep the pod running.
     ends = [end for pod in pods if (end := _container_state(pod).get("terminated"))]

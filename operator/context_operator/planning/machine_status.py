@@ -24,8 +24,8 @@ LOST, MAJORITY = "MachineLost", "MachineMajority"
 def with_lost_machines(
     fault: Diagnosis | None, cluster: Cluster, desired: Desired, observed: Observed
 ) -> Diagnosis | None:
-    """Extend the description of a fault with the lost machines that cause it, and the progress of
-    the repair."""
+    """Add details to a cluster's health problem (`fault`) if machines have been lost: which
+    machines, and how far the repair has got. Returns `fault` unchanged if none are lost."""
     view, stranded = observed.view, stranded_members(observed)
     if fault is None or view is None or not stranded:
         return fault

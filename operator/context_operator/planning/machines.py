@@ -51,14 +51,16 @@ def repair(desired: Desired, observed: Observed, view: ClusterView) -> Decision 
 
 
 def needs_machine(desired: Desired, observed: Observed) -> int | None:
-    """Return the number of a pod whose machine is lost, and which should restart elsewhere with an
-    empty volume.
+    """Find a pod whose machine is lost and that should start over on another machine, with an empty
+    volume. Returns its StatefulSet index.
 
-    Returns None while anything else is wrong or under way, or a shard has no leader.
+    Returns None if there is no such pod, or if the rest of the cluster is not healthy enough to
+    give up a volume.
     """
     view, after_s = observed.view, desired.repair_after_s
     if view is None or not desired.replaces_volumes or desired.replace is not None:
         return None
+    # Copying the replicas to the surviving nodes is preferred, because it deletes no volume.
     if repaired_nodes(view, after_s) or any(shard.leader is None for shard in view.shards):
         return None
     members, stranded = members_by_ordinal(observed), stranded_members(observed)
@@ -80,12 +82,14 @@ def needs_machine(desired: Desired, observed: Observed) -> int | None:
 
 
 def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
-    """Return whether a shard stays available if the data of node `number` is deleted. The shard
-    needs a leader and an up-to-date majority among its other voters. Deleting a live node's data
-    (`is_alive`) requires all other voters to be up to date."""
+    """Return whether a shard would keep a working quorum if the data of node `number` were deleted.
+
+    If that node is still running (`is_alive`), the test is stricter: all of the shard's other
+    voters must be up to date, not just a majority.
+    """
     voters = [one for one in shard.replicas if one.is_voter]
     if all(one.node != number for one in voters):
-        # No voter is known if all are unreachable, so the member may be one.
+        # An empty list means that all voters are unreachable, and this node may be one of them.
         return bool(voters)
     caught_up = sum(one.is_caught_up for one in voters if one.node != number)
     return (
@@ -96,7 +100,7 @@ def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
 
 
 def release_surplus(observed: Observed) -> Decision | None:
-    """Plan to force-delete a pod that a scale-down has removed, but that cannot terminate because
+    """Plan to force-delete a pod that is left over from a scale-down and cannot terminate because
     its machine is lost. Returns None if there is no such pod."""
     members = members_by_ordinal(observed)
     for pod in observed.pods:
@@ -129,10 +133,10 @@ def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
 
 
 def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
-    """Return the pod to restart on another machine, so that a scale-down does not leave most
-    replicas on one machine. Returns None if there is no such pod, a restart was already tried, or
-    automatic restarts are off."""
+    """Return the pod that the operator should restart on another machine before a scale-down, or
+    None. The aim is that no machine ends up with a majority of a shard's replicas."""
     pod = crowded_pod(desired, observed)
+    # A pod that was created during this scale-down has already had its chance to move.
     return pod if pod and desired.rolls and pod.staying != str(desired.replicas) else None
 
 

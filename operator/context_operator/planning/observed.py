@@ -43,12 +43,14 @@ class Desired:
     """Whether the operator restarts pods to apply changed settings."""
     paused: bool = False
     replace: int | None = None
-    """The number of the pod that the user wants restarted with an empty volume, from the cluster's
-    `replace` annotation. None without the annotation, and -1 if it is invalid."""
+    """The StatefulSet index of a pod that should restart with an empty volume, or None. Users
+    request this by annotating the ContextCluster, and an invalid annotation gives -1."""
     repair_after_s: float = 0.0
-    """Time after which the replicas of an unreachable node are replaced; 0: never."""
+    """How long a node may be unreachable before its replicas are rebuilt on other nodes. 0 turns
+    this automatic repair off."""
     replaces_volumes: bool = False
-    """Whether an automatic repair may delete a lost pod's volume."""
+    """Whether the operator may delete the volume of a pod whose machine is lost, so that the pod
+    can start on another machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +68,8 @@ class Pod:
     configured_cluster_id: str = ""
     """The cluster id that the pod was configured with when it started."""
     error: str = ""
-    """Kubernetes' reason why the pod does not run; empty if nothing is wrong."""
+    """The error that Kubernetes reports for a pod that cannot run, such as `ImagePullBackOff`.
+    Empty if there is none."""
     is_restarting: bool = False
     """Whether the pod is starting or stopping, and has not taken unusually long."""
     is_tls: bool = False
@@ -76,16 +79,22 @@ class Pod:
     is_volume_stranded: bool = False
     """Whether the pod cannot be scheduled because no remaining machine can reach its volume."""
     staying: str = ""
-    """If the pod was created during a scale-down, the number of pods that the cluster was shrinking
-    to. Otherwise empty. It keeps the operator from trying twice to move the pod to another
-    machine."""
+    """If this pod was created while the cluster was scaling down, the target size, such as "3".
+    Otherwise "".
+
+    During a scale-down, the operator may recreate a pod to get it onto a less crowded machine. This
+    value keeps it from trying more than once.
+    """
     image: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """The state of a cluster as Kubernetes and the nodes report it. `set_replicas` is None if there
-    is no StatefulSet, and `view` is None if no node responded."""
+    """The current state of a cluster, as Kubernetes and the nodes report it.
+
+    `set_replicas` is the StatefulSet's number of pods, or None if there is no StatefulSet. `view`
+    is a node's report on all nodes and shards, or None if no node responded.
+    """
 
     cluster_id: str
     is_bootstrapped: bool
@@ -93,8 +102,8 @@ class Observed:
     pods: tuple[Pod, ...]
     view: ClusterView | None
     ordinals: Mapping[int, int]
-    """Maps each node's number in the Raft cluster to the ordinal of its pod, such as 2 for
-    `demo-2`. Nodes outside the StatefulSet are left out."""
+    """Maps each node's Raft id to the StatefulSet index of its pod, such as 2 for `demo-2`. Nodes
+    that run outside the StatefulSet are left out."""
     kept: int = 0
     """How many pods are needed to bring all of a stopped cluster's data back online. It is 0 unless
     the StatefulSet is missing or scaled to zero."""
@@ -102,9 +111,10 @@ class Observed:
     """Whether Kubernetes has a spare machine for a node whose own machine is lost, as shown by
     scheduling a test pod."""
     set_hash: str = ""
-    """The hash of the settings in the StatefulSet's current pod template."""
+    """The hash of the pod settings in the StatefulSet's current template. It shows whether a
+    recreated pod would get the desired settings yet."""
     is_restoring: bool = False
-    """Whether the restore of `spec.bootstrap.fromBackup` is not complete yet."""
+    """Whether the cluster is being created from a backup that has not been fully restored yet."""
     is_hibernating: bool = False
     """Whether the user has shut the cluster down with `spec.hibernate`, which stops all pods but
     keeps their volumes."""
@@ -127,8 +137,12 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
 
 
 def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
-    """Return a copy of the cluster whose annotations hold the user's latest requests to restart its
-    pods, made with the `restartedAt` annotation or `kubectl rollout restart`."""
+    """Return a copy of the ContextCluster with the user's latest restart requests merged into its
+    annotations.
+
+    Users can request a restart by annotating the ContextCluster, or by running `kubectl rollout
+    restart` on the StatefulSet. The copy has both kinds in one place.
+    """
     if stateful_set is None:
         return cluster
     # The StatefulSet remembers requests that were removed or reverted since. Forgetting one would
@@ -264,7 +278,8 @@ def age_s(since: str, now: str) -> float:
 
 
 def _error(status: Object, conditions: Mapping[str, Object]) -> str:
-    """Kubernetes' reason why a pod does not run; empty while it may only be starting."""
+    """Return the error that keeps a pod from running, such as `ImagePullBackOff` with its message.
+    Returns "" if the pod is running or starting normally."""
     kinds = ("initContainerStatuses", "containerStatuses")
     for container in (one for kind in kinds for one in status.get(kind) or []):
         waiting = (container.get("state") or {}).get("waiting") or {}
@@ -286,7 +301,7 @@ def _error(status: Object, conditions: Mapping[str, Object]) -> str:
 
 
 def pod_addresses(cluster: str, pods: Iterable[Object]) -> dict[int, str]:
-    """Return the URL of each pod by its number, with ready pods first."""
+    """Return the base URL of each pod's API, keyed by StatefulSet index. Ready pods come first."""
     found: list[tuple[bool, int, str]] = []
     for pod in pods:
         state = parse_pod(cluster, pod)
@@ -312,16 +327,19 @@ def serves_plain(stateful_set: Object | None, pods: Iterable[Object]) -> bool:
 
 
 def offers_tls(cluster: Cluster, observed: Observed) -> bool:
-    """Whether apps should use TLS. After a change of `spec.tls`, the answer changes when the first
-    pod is ready with the new setting."""
+    """Return whether apps should connect to the cluster with TLS. When the user turns TLS on or
+    off, the old answer holds until the first pod is ready with the new setting."""
     offered = {pod.is_tls for pod in observed.pods if pod.is_ready}
     return offered.pop() if len(offered) == 1 else cluster.spec.is_tls
 
 
 def working_image(observed: Observed, wanted: str) -> str:
-    """Choose the container image for the gateway and backup Jobs. This is `wanted`, unless all
-    ready nodes still run another image. Then theirs is used, because `wanted` might be mistyped or
-    broken."""
+    """Choose a container image for the gateway and backup Jobs, preferring one that is known to
+    work.
+
+    A newly configured image (`wanted`) may be broken. While all ready nodes still run an older
+    image, the older one is returned.
+    """
     images = [pod.image for pod in observed.pods if pod.is_ready and pod.image]
     return images[0] if images and wanted not in images else wanted
 
@@ -332,9 +350,14 @@ def without_tls(cluster: Cluster) -> Cluster:
 
 
 def choose_image(cluster: Cluster, pinned: str, operator_image: str) -> str:
-    """Choose the nodes' container image from `spec.image` or `spec.version`. If neither is set, use
-    `pinned`, the default recorded for this cluster earlier, so that upgrading the operator does not
-    upgrade the nodes. The last resort is `operator_image`."""
+    """Choose the nodes' container image. The first of these that is set wins:
+
+    1. `spec.image`
+    2. `spec.version`, as a tag in the repository of the operator's own image
+    3. `pinned`, the default that this cluster used before, so that upgrading the operator does
+       not upgrade the nodes
+    4. `operator_image`
+    """
     if cluster.spec.image is not None:
         return cluster.spec.image
     if cluster.spec.version is not None:
@@ -346,9 +369,10 @@ def choose_image(cluster: Cluster, pinned: str, operator_image: str) -> str:
 
 
 def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:
-    """Map each pod's number to its node. If several nodes have the pod's name, as after a volume
-    was replaced, the newest wins."""
+    """Map each pod's StatefulSet index to the node that runs in it."""
     nodes = observed.view.nodes if observed.view is not None else []
+    # A pod that got an empty volume rejoins as a new node with the same name. Sorting lets the
+    # newest node win.
     return {
         observed.ordinals[node.number]: node
         for node in sorted(nodes, key=lambda node: node.number)
@@ -357,13 +381,14 @@ def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:
 
 
 def holds_replicas(view: ClusterView, number: int) -> bool:
-    """Return whether the node with this number holds any replica, even if only of the shard with
-    the cluster's member list."""
+    """Return whether the node with id `number` holds a replica of any shard, including the internal
+    shard for cluster metadata."""
     return any(one.node == number for shard in view.shards for one in shard.replicas)
 
 
 def stranded_members(observed: Observed) -> dict[int, NodeView]:
-    """Return the nodes that do not respond because their machine is lost, by pod number."""
+    """Return the nodes that are down because their machine is lost, keyed by their pod's
+    StatefulSet index."""
     members = members_by_ordinal(observed)
     return {
         pod.ordinal: node
@@ -375,8 +400,8 @@ def stranded_members(observed: Observed) -> dict[int, NodeView]:
 
 
 def vacated(observed: Observed) -> set[int]:
-    """Return the numbers of the pods whose machine is lost, and whose replicas have all been
-    rebuilt elsewhere. A rolling update need not wait for these pods."""
+    """Return the StatefulSet indexes of pods whose machine is lost and whose replicas have all been
+    rebuilt on other nodes. A rolling update need not wait for these pods."""
     view = observed.view
     # A pod that fails for any other reason must block a rollout, so that bad settings do not
     # spread.
@@ -388,8 +413,9 @@ def vacated(observed: Observed) -> set[int]:
 
 
 def is_complete(observed: Observed) -> bool:
-    """Return whether the cluster is healthy enough to stop a pod: all pods and nodes are ready, and
-    every shard has a leader and all its replicas. Lost pods that hold no replicas are ignored."""
+    """Return whether the cluster is fully healthy, so that one pod can safely be stopped. All pods
+    must be ready, and every shard must have a leader and all its replicas."""
+    # Pods on lost machines are excused once their replicas have been rebuilt elsewhere.
     view, size, excused = observed.view, observed.set_replicas, vacated(observed)
     pods = [pod for pod in observed.pods if pod.ordinal < (size or 0)]
     return (

@@ -1,15 +1,17 @@
-"""Chooses the operator's next safe action for a cluster, such as restarting or removing a pod.
+"""Chooses the operator's next action for a cluster, such as restarting or removing a pod.
 
-The choice depends only on the desired and the observed state, so a restarted operator continues
-where the last one stopped. `placement/planner.py` decides where replicas go, and this module when
-they move.
+The choice depends only on the cluster's desired and current state, so a restarted operator
+continues where the last one stopped. This module decides when replicas move, while the node's
+`placement/planner.py` decides where they go.
 
-- A cluster is bootstrapped only if it is recorded as never started, and all volumes are empty.
+Every action follows these safety rules:
+
+- A cluster is bootstrapped only if it has never started and all its volumes are empty.
 - A running pod is restarted only while all other pods are ready and no shard lacks a replica.
 - A pod or volume is removed only when no shard depends on it. The exception is `spec.hibernate`,
   which stops all pods and keeps their volumes.
 - A pod is deleted by force only if its machine is lost and its node is being removed for good.
-- While no node reports the cluster's state, nothing is done that could lose a replica.
+- If no node reports the cluster's state, nothing is done that could lose a replica.
 """
 
 from collections.abc import Mapping
@@ -84,8 +86,9 @@ def may_lose(observed: Observed) -> int:
 
 
 def _broken(desired: Desired, observed: Observed) -> Decision | None:
-    """Restart a pod that does not run and has outdated settings. This is always safe, because such
-    a pod serves nothing."""
+    """Plan to restart a pod that is down and has outdated settings, in case the current settings
+    fix it. Returns None if there is no such pod. The restart is always safe, because the pod serves
+    nothing."""
     nodes = observed.view.nodes if observed.view is not None else []
     up = {
         observed.ordinals[node.number]
@@ -153,9 +156,9 @@ def _bootstrap(desired: Desired, observed: Observed) -> Decision:
 
 
 def _can_resize(desired: Desired, observed: Observed, pods: Mapping[int, Pod]) -> bool:
-    """Return whether the number of pods may change while the cluster is being created. Adding pods
-    is always safe. Removing pods is safe only if pod 0 confirms that it has not started the cluster
-    yet, so that no pod holds data."""
+    """Return whether it is safe to change the number of pods while a new cluster is still being set
+    up. Adding pods always is. Removing pods is safe only if none can hold data yet."""
+    # Pod 0 is the one that starts the cluster, so no pod has data while it is still waiting.
     return desired.replicas > (observed.set_replicas or 0) or (
         0 in pods and pods[0].state == "waiting"
     )

@@ -1,4 +1,5 @@
-"""Decides the next step for a cluster that runs and whose nodes respond."""
+"""Chooses the operator's next action for a cluster that is already running, such as scaling it,
+repairing it or restarting a pod."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -32,8 +33,8 @@ from context_operator.planning.steps import (
 from context_operator.resources.names import REPLACE
 
 HAND_OVERS_MAX = 8
-"""Maximum number of leaders moved at once. Each move stops the writes of its shard for one or two
-round trips."""
+"""The maximum number of shard leaderships that the operator transfers at once. Each transfer pauses
+the shard's writes for one or two network round trips."""
 
 
 class RunningCluster:
@@ -159,8 +160,9 @@ class RunningCluster:
         return Decision(step, "Replace", name, f"Deleting the volume of {name}.")
 
     def _superseded(self) -> Decision | None:
-        """Plan to drain and remove dead nodes that can never return: their pod has rejoined as a
-        new node with an empty volume, or was removed by a scale-down."""
+        """Plan the next step in removing dead nodes that can never return, or return None if there
+        is nothing to do. A node cannot return once its pod has been scaled away or has restarted
+        with an empty volume."""
         gone = [node for node in self._view.nodes if self._is_gone(node)]
         has_left = all(self._observed.ordinals[node.number] >= self._size for node in gone)
         operation = "ScaleDown" if has_left else "Replace"
@@ -352,10 +354,11 @@ class RunningCluster:
         )
 
     def _is_stuck(self, pod: Pod) -> bool:
-        """Return whether a rolling update should restart an unready pod instead of waiting for it
-        forever. That is so if the pod has old settings with which no pod is ready, and all voters
-        on other nodes are up to date."""
+        """Return whether a rolling update should restart an unready pod instead of waiting for it.
+        It should if the pod's outdated settings appear to be the cause, and the rest of the cluster
+        is healthy."""
         member = self._current.get(pod.ordinal)
+        # The settings are suspect if no pod that has them is ready.
         return (
             pod.restart_hash != self._desired.restart_hash
             and not pod.is_deleting
@@ -379,9 +382,8 @@ class RunningCluster:
         )
 
     def _transfers(self, ordinal: int) -> tuple[tuple[int, int], ...]:
-        """Choose new leaders for the shards that a pod leads, as (shard, node) pairs. Among
-        up-to-date voters, prefer pods that are already updated, then nodes that lead the fewest
-        shards."""
+        """Choose new leaders for the shards led by the pod with StatefulSet index `ordinal`, so
+        that the pod can be stopped. Returns `(shard, new leader's node id)` pairs."""
         member = self._current.get(ordinal)
         if member is None:
             return ()
@@ -408,6 +410,8 @@ class RunningCluster:
                 and self._nodes[one.node].is_alive
             ]
             if able:
+                # Prefer pods that are already updated, because the others will be restarted too.
+                # Then prefer nodes that lead few shards.
                 best = min(able, key=lambda node: (node not in fresh, led[node], node))
                 led[best] += 1
                 transfers.append((shard.shard, best))

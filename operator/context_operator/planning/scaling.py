@@ -1,4 +1,4 @@
-"""Decides to how many pods a cluster can shrink."""
+"""Decides how far a cluster can safely be scaled down."""
 
 from dataclasses import replace
 
@@ -11,18 +11,18 @@ from context_operator.planning.steps import Diagnosis
 from context_operator.resources.spec import FACTOR_DEFAULT_MAX, Cluster
 
 KEEPS_FACTOR = "ReplicationFactor"
-"""The condition reason when a cluster keeps more nodes than `spec.replicas` to preserve its
-replication factor."""
+"""The reason code shown in a cluster's status when the operator refuses to scale it below three
+nodes, because each shard has three replicas."""
 
 
 def keep_factor(
     cluster: Cluster, desired: Desired, observed: Observed
 ) -> tuple[Cluster, Desired, Diagnosis | None]:
-    """Keep a replicated cluster at three nodes when the user asks for fewer, because it would be
-    left with one copy of the data. The user can allow that by setting `shards.replicationFactor`.
+    """Stop a scale-down at three nodes, because fewer would leave only one copy of the data. The
+    user can override this by setting `spec.shards.replicationFactor`.
 
-    Returns the cluster and the desired state, with `replicas` raised if necessary, and an
-    explanation if it was raised.
+    If the limit applies, returns copies of `cluster` and `desired` that ask for three nodes, and an
+    explanation for the user. Otherwise returns both unchanged, and None.
     """
     factor = FACTOR_DEFAULT_MAX
     if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:

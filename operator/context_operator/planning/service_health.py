@@ -17,12 +17,14 @@ RUNBOOK = "docs/operating/troubleshooting.md"
 GATEWAY = "GatewayHealthy"
 
 FRESH_S = 30.0
-"""The archive lag that counts as normal, because messages are copied to Postgres in batches."""
+"""How many seconds the Postgres archive may lag behind the nodes before the cluster's status
+mentions a backlog. Some lag is normal, because messages are copied in batches."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wording:
-    """The texts that the cluster's status uses for one external service."""
+    """The texts with which a cluster's status describes one external service, such as Postgres or
+    the embedding model."""
 
     kind: str
     """The type of the service's condition, such as `ArchiveHealthy`."""
@@ -32,7 +34,8 @@ class Wording:
     works: str
     """The message for when the service is healthy."""
     effect: str
-    """A sentence on what a failure of the service means for apps."""
+    """A sentence that tells the user how apps are affected when this external service fails, such
+    as "Appends still work, but Postgres lacks some history." """
     reasons: Mapping[str, str] = field(default_factory=dict)
     """Maps a node's code for a failure to the reason shown in the Kubernetes condition, such as
     `late` to `LagHigh`. Codes that are not listed get a default, usually their CamelCase form."""
@@ -90,9 +93,11 @@ def conditions(cluster: Cluster, observed: Observed) -> list[tuple[str, bool | N
 
 
 def fault(cluster: Cluster, observed: Observed) -> Diagnosis | None:
-    """Return the error if the bucket for attached files is failing, or else None. It is the only
-    external service whose failure marks the cluster as degraded, because windows can be read
-    without the others."""
+    """Return the error if the object storage that holds chat attachments is failing, or else None.
+
+    Such a failure marks the cluster as degraded. Failures of other external services do not,
+    because windows can be read without them.
+    """
     is_healthy, _, message = _condition(OutsideService.FILES, cluster, observed)
     return Diagnosis("FilesUnavailable", message) if is_healthy is False else None
 
@@ -129,8 +134,8 @@ def _condition(
 
 
 def to_reason(service: OutsideService, cause: str) -> str:
-    """Convert a failure cause that a node reports to a condition reason, in CamelCase as Kubernetes
-    requires."""
+    """Convert a node's error code for an external service to the reason shown in a Kubernetes
+    condition. For the archive, for example, `timeout` becomes `PostgresTimeout`."""
     return (
         {**_REASONS, **SERVICES[service].reasons}.get(cause)
         or "".join(word.capitalize() for word in cause.split("_") if word.isalnum())
@@ -155,7 +160,8 @@ def _coarse(number: int) -> int:
 
 
 def _coarse_age(seconds: float) -> str:
-    """Describe an age roughly, so that the text changes only a few times an hour."""
+    """Describe a duration in rough terms, such as "more than 5 minutes", so that a status message
+    containing it rarely needs updating."""
     steps = (
         (60, "some seconds"),
         (300, "more than a minute"),
@@ -174,7 +180,8 @@ def _coarse_age(seconds: float) -> str:
 
 
 class Transitions:
-    """Detects when an external service fails or recovers. Unknown states are ignored."""
+    """Detects when an external service, such as Postgres, goes from healthy to failing or back, so
+    that each change is reported once."""
 
     def __init__(self) -> None:
         self._was: dict[str, bool] = {}
@@ -182,10 +189,12 @@ class Transitions:
     def events(
         self, before: Sequence[Object], now: Sequence[Object]
     ) -> Iterator[tuple[str, str, str]]:
-        """Yield an event (type, reason, message) for each service that has failed or recovered.
-        `before` holds the stored conditions, so that a restarted operator does not report a failure
-        twice."""
+        """Yield a Kubernetes event, as `(type, reason, message)`, for each external service that
+        has just failed or recovered. `before` and `now` are the cluster's previous and new status
+        conditions."""
         for kind in (*[words.kind for words in SERVICES.values()], GATEWAY):
+            # Starting from the stored conditions keeps a restarted operator from reporting a
+            # failure twice. An unknown state counts as no change.
             was = self._was.setdefault(kind, _known(before, kind, True))
             is_healthy = self._was[kind] = _known(now, kind, was)
             if is_healthy == was:

@@ -13,11 +13,12 @@ QUORUM_RUNBOOK = "docs/operating/troubleshooting.md#shards-have-lost-their-quoru
 DISK_RUNBOOK = f"docs/operating/troubleshooting.md#{RUNBOOK[NodeCondition.DISK_FULL]}"
 
 SILENCE = frozenset({"NoResponse", "QuorumLost", "NodesUnreachable", "NoLeader"})
-"""The health problems that often last only seconds, during an election or while a node is too busy
-to respond."""
+"""The reason codes for cluster health problems that often clear up within seconds, such as a
+missing leader during an election."""
 
 LACKS = SILENCE | {"DiskFull", "PodsNotReady", "UnderReplicated", "CatchingUp"}
-"""All the reasons that `find_shortfall` can give for an unhealthy cluster."""
+"""The reason codes for all the ways in which a cluster can be unhealthy, such as `DiskFull` or
+`QuorumLost`."""
 
 
 def find_shortfall(observed: Observed) -> Diagnosis | None:
@@ -53,7 +54,8 @@ def find_shortfall(observed: Observed) -> Diagnosis | None:
 
 
 def _unavailable_pods(observed: Observed) -> list[int]:
-    """The pods that are missing, stopping or not ready, or that have not joined the cluster."""
+    """Return the StatefulSet indexes of pods that are missing, terminating, unready, or not yet
+    members of the cluster."""
     members = members_by_ordinal(observed)
     up = {pod.ordinal for pod in observed.pods if pod.is_ready and not pod.is_deleting}
     return [

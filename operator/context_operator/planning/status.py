@@ -93,7 +93,8 @@ def build_status(
 
 
 def _reported_by_nodes(observed: Observed, view: ClusterView) -> Object:
-    """Build the status fields that come from the nodes' view of the cluster."""
+    """Build the fields of a ContextCluster's status that only the nodes can supply, such as their
+    versions and the shards' health."""
     members = [node for node in view.nodes if node.number in observed.ordinals]
     return {
         "version": ", ".join(sorted({node.version for node in members if node.version})),
@@ -143,12 +144,13 @@ def _member(node: NodeView) -> Object:
 def _operation(
     cluster: Cluster, outcome: ReconcileOutcome, pending: Diagnosis | None, now: str
 ) -> Object | None:
-    """Build `status.operation`, or return None if the cluster is idle. An operation such as a
-    scale-up lasts until the cluster is ready, including the restarts and replica moves that it
-    causes."""
+    """Describe the change that a cluster is going through, such as a scale-up, for
+    `status.operation`. Returns None if the cluster is idle."""
     decision = outcome.decision
     before: Object = cluster.status.get("operation") or {}
     kind = decision.operation or ("Rebalance" if outcome.moves_left else "")
+    # An operation lasts until the cluster is ready, so the waits and replica moves that it causes
+    # keep its name.
     if kind in ("", "Rebalance") and pending is not None:
         kind = pending.reason if pending.reason == "Restore" else before.get("type", kind)
     if not kind or (pending is not None and pending.reason == HIBERNATED):
@@ -192,9 +194,11 @@ def merged(
 
 
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
-    """Choose which problem the `Ready` condition shows: one that the user must solve (`stall`), or
-    the cluster's bad health (`fault`). The first wins because it says what to do, unless a shard
-    has lost its quorum."""
+    """Choose which of two problems to show in the cluster's `Ready` condition.
+
+    `stall` is a problem that only the user can fix, and `fault` is a symptom of bad health. `stall`
+    is preferred because it says what to do, except that a lost quorum always comes first.
+    """
     return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
 
 

@@ -1,6 +1,7 @@
-"""The steps that the operator can take, and the decision and results of a reconcile.
+"""Data types for the actions that the operator can take on a cluster, such as `DeletePod`, and for
+the results of a reconcile.
 
-`planning/plan.py` chooses the steps, and `executor.py` carries them out.
+`planning/plan.py` chooses the actions, and `executor.py` carries them out.
 """
 
 from dataclasses import dataclass, replace
@@ -13,8 +14,8 @@ STALL_S = 60.0
 delay avoids false alarms, as when a Secret is created just after the cluster that needs it."""
 
 HIBERNATED, RESUME = "Hibernated", "Resume"
-"""The names that the status shows while all pods are stopped by `spec.hibernate`, and while they
-start again afterwards."""
+"""Labels for a cluster's status: `Hibernated` while the user has stopped all its pods with
+`spec.hibernate`, and `Resume` while they are starting again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +50,8 @@ class SetReplicas:
 
 @dataclass(frozen=True, slots=True)
 class MarkNodes:
-    """Start draining nodes, or let them take replicas again."""
+    """An operator action that marks nodes as draining, so that their replicas get moved to other
+    nodes. With `draining=False`, it lets them take replicas again."""
 
     numbers: tuple[int, ...]
     draining: bool
@@ -64,16 +66,16 @@ class RemoveNodes:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Move replicas between nodes. Unless `balances` is set, only necessary moves are made, such as
-    for a repair or a drain."""
+    """An operator action that moves replicas between nodes. Necessary moves, as for a repair, are
+    always made. With `balances`, replicas are also moved to even out the nodes."""
 
     balances: bool
 
 
 @dataclass(frozen=True, slots=True)
 class TransferLeaders:
-    """Hand the leadership of shards to other nodes before pod `ordinal` is deleted. `leaders` holds
-    (shard, new leader's node number) pairs."""
+    """An operator action that moves shard leadership off a pod before the pod is deleted. `ordinal`
+    is the pod's StatefulSet index, and `leaders` holds `(shard, new leader's node id)` pairs."""
 
     ordinal: int
     leaders: tuple[tuple[int, int], ...]
@@ -91,8 +93,9 @@ class DeletePod:
 
 @dataclass(frozen=True, slots=True)
 class DeleteVolume:
-    """Delete a pod's volume claim, then the pod. With `is_forced`, do not wait for the pod's
-    machine to confirm."""
+    """An operator action that deletes a pod and its PersistentVolumeClaim, so that the pod restarts
+    with an empty volume. With `is_forced`, the pod is removed even if its machine does not
+    respond."""
 
     ordinal: int
     is_forced: bool = False
@@ -123,8 +126,8 @@ Step = (
 
 
 class Diagnosis(NamedTuple):
-    """Why something is wrong or not done: `reason` is one word in CamelCase, as in the conditions
-    of Kubernetes, and `sentence` is for people."""
+    """An explanation to show in a Kubernetes status condition. `reason` is a short code such as
+    `DiskFull`, and `sentence` is the human-readable message."""
 
     reason: str
     sentence: str
@@ -170,7 +173,8 @@ class VolumeReport:
     size: str = ""
     """The size of the smallest volume, such as `10Gi`."""
     lack: Diagnosis | None = None
-    """Why a volume is still smaller than `storage.size`, if any is."""
+    """Why a volume has not yet grown to the size that the spec requests, or None if all volumes
+    have."""
     is_stalled: bool = False
     remark: str = ""
 
@@ -193,8 +197,8 @@ class Decision:
     """Why a change that the user has asked for, such as a scale-down, cannot be made now. None if
     nothing is blocked."""
     refused_operation: str = ""
-    """The name of a blocked change, such as `ScaleDown`, while the operator goes on with other
-    work. Otherwise empty."""
+    """When a requested change is blocked, the operator may do other work in the meantime. This then
+    names the blocked change, such as `ScaleDown`. Otherwise it is empty."""
     stall: Diagnosis | None = None
     """A problem that the user must solve, which marks the cluster as `Stalled`."""
 
@@ -206,7 +210,8 @@ class GatewayState:
 
     ready: int = 0
     is_rolled_out: bool = False
-    """Whether all wanted pods are ready, with the newest template."""
+    """Whether the gateway's Deployment has finished rolling out, with all its pods updated and
+    ready."""
     upstream_problems: tuple[str, ...] = ()
     store_problems: tuple[str, ...] = ()
     """One entry for each gateway pod that responded: why it cannot reach the Context Store nodes,
@@ -220,32 +225,34 @@ class ReconcileOutcome:
     decision: Decision
     image: str
     error: str = ""
-    """The messages of all errors that interrupted a part of the reconcile."""
+    """All error messages from this reconcile, joined into one string. Empty if there were none."""
     error_s: float = 0.0
-    """For how many seconds every reconcile of the cluster has had errors, or 0 if this one had
-    none."""
+    """How many seconds the cluster's reconciles have been failing without a break, or 0 if this one
+    had no errors."""
     lacking_s: float = 0.0
     """For how many seconds the cluster has had its current health problem, such as unready pods. It
     is 0 for a healthy cluster."""
     credentials: str = ""
-    """Why some nodes do not use the newest credentials yet, as a sentence."""
+    """A status message saying that new API keys or certificates have not reached all nodes yet.
+    Empty if nothing is pending."""
     volumes: VolumeReport = VolumeReport()
     cause: Cause | None = None
     default_image: str = ""
-    """The nodes' container image if the spec sets neither `image` nor `version`. Empty if the spec
-    has always set one of them."""
+    """The container image that the nodes run when the cluster's spec does not choose one. Empty if
+    the cluster has never needed a default."""
     backups: BackupSummary | None = None
     gateway: GatewayState = GatewayState()
     restore: Object | None = None
-    """The new `status.restore`. It is {} if there is no restore, and None if this reconcile did not
-    check."""
+    """The progress of restoring the cluster from a backup, to be written to `status.restore`. {}
+    clears that field, and None leaves it unchanged."""
     moves_left: int | None = None
     """How many replicas must still move to balance the cluster, or None if this reconcile did not
     try to balance it."""
     blocked: tuple[str, ...] = ()
     """Messages that explain why some replicas cannot be moved to other nodes now."""
     drain_overdue: bool = False
-    """Whether a drain takes longer than `scaleDown.drainTimeout`."""
+    """Whether moving replicas off the nodes that a scale-down removes has taken longer than
+    `spec.scaleDown.drainTimeout`."""
     stalls: tuple[Diagnosis, ...] = ()
 
     def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":

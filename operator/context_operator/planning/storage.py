@@ -22,7 +22,8 @@ RESIZE_ERRORS = ("ControllerResizeError", "NodeResizeError")
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The volume claim of a pod. Sizes are quantities, such as `10Gi`."""
+    """The fields of a pod's PersistentVolumeClaim that the operator needs. Sizes are Kubernetes
+    quantities, such as `10Gi`."""
 
     ordinal: int
     name: str
@@ -32,11 +33,11 @@ class Claim:
     capacity: str
     """The actual size of the volume. Empty until the claim is bound."""
     is_blank: bool
-    """Whether the claim certainly holds no data: the StatefulSet created it, and it never had a
-    volume."""
+    """Whether this PersistentVolumeClaim is certain to hold no data, because it was created empty
+    and has never been bound to a volume."""
     made_for: str
-    """The value of `storage.storageClassName` when the claim was created. Empty for the default
-    class."""
+    """The storage class that the cluster's spec named when this PersistentVolumeClaim was created.
+    Empty for the default class."""
     created_at: str
     is_deleting: bool
     status: Object
@@ -74,7 +75,8 @@ def parse_claims(cluster: str, claims: Iterable[Object]) -> list[Claim]:
 
 
 def has_outdated_template(stateful_set: Object, wanted: Storage) -> bool:
-    """Whether the StatefulSet would give new claims another size or class."""
+    """Return whether the size or storage class in the StatefulSet's volume claim template differs
+    from `wanted`."""
     spec = stateful_set["spec"]["volumeClaimTemplates"][0]["spec"]
     return (
         spec.get("storageClassName"),
@@ -129,8 +131,11 @@ def assess(claims: Sequence[Claim], wanted: Storage, rejection: str, now: str) -
 
 
 def _resize_state(claim: Claim, wanted: Storage, back: str, now: str) -> tuple[bool, Diagnosis]:
-    """Return whether a volume's resize is stuck until the user acts, and a description of its
-    progress."""
+    """Check the progress of growing a volume. Returns `(whether the user must act, description)`.
+
+    `back` is advice on undoing the resize, such as "set storage.size back to 10Gi", for use in
+    error messages.
+    """
     has = f"Volume {claim.name} has {claim.capacity} of {wanted.size}"
     # Until the resizer has seen the present size, the claim's status is about an earlier one.
     tried = (claim.status.get("allocatedResources") or {}).get("storage", claim.request)

@@ -19,9 +19,11 @@ KIND = "UpgradeFinalized"
 def condition(
     cluster: Cluster, desired: Desired, observed: Observed, now: str
 ) -> tuple[bool | None, str, str]:
-    """Return the status, reason and message of the `UpgradeFinalized` condition. It is False while
-    all nodes run a new version whose features are still off to allow a rollback. `now` is the
-    current time in RFC 3339."""
+    """Return the status, reason and message of a cluster's `UpgradeFinalized` condition.
+
+    After an upgrade, new features stay off until the upgrade is finalized, so that it can be rolled
+    back. The condition is False during that time. `now` is an RFC 3339 timestamp.
+    """
     view, before = observed.view, find_condition(cluster, KIND)
     if view is not None and any(node.revision > view.feature_level for node in view.nodes):
         if _is_rolling(desired, observed):
@@ -36,9 +38,13 @@ def condition(
 
 
 def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) -> int | None:
-    """Return the version number of the features to turn on, once the waiting period after an
-    upgrade is over. Returns None before that, and while pods are being updated or a node is
-    down."""
+    """Decide whether it is time to finalize an upgrade, which turns on the new release's features
+    and rules out a rollback.
+
+    It is time once all nodes are healthy and have run the release for
+    `spec.updateStrategy.finalizeAfter`. Returns the version number of the feature set to turn on,
+    or None if it is not time.
+    """
     deadline = _deadline(cluster, now)
     if deadline is None or datetime.fromisoformat(now) < deadline or desired.paused:
         return None
@@ -70,8 +76,8 @@ def _is_rolling(desired: Desired, observed: Observed) -> bool:
 
 
 def _next_level(observed: Observed) -> int | None:
-    """Return the version number of the newest features that all nodes support, or None if the
-    cluster already uses them or no node responds."""
+    """Return the version number of the newest feature set that all nodes support, if the cluster
+    has not turned it on yet after an upgrade. Otherwise return None."""
     if observed.view is None:
         return None
     level = min((node.revision for node in observed.view.nodes), default=0)

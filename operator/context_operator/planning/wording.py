@@ -1,4 +1,5 @@
-"""Phrases for the sentences in the status of a cluster."""
+"""Helpers that format counts, plurals and lists in status messages, such as `3 pods` or `shards 1,
+2`."""
 
 from collections.abc import Collection, Iterable, Sequence
 

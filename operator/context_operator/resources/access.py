@@ -7,8 +7,8 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 DNS = {"ports": [{"port": port, "protocol": one} for port in (53, 5353) for one in ("UDP", "TCP")]}
-"""The egress rule for DNS. It allows any address, because a machine's local DNS cache is not a pod.
-OpenShift's DNS servers listen on port 5353."""
+"""The NetworkPolicy egress rule that allows DNS lookups. It allows any address, because the DNS
+server may be a cache on the machine rather than a pod. Port 5353 is for OpenShift."""
 
 
 def disruption_budget(cluster: Cluster, may_lose: int) -> Object:
@@ -105,8 +105,9 @@ def gateway_network_policy(cluster: Cluster, operator_namespace: str | None) -> 
 
 
 def closed_network_policies(cluster: Cluster, operator_namespace: str | None) -> list[Object]:
-    """Build the cluster's NetworkPolicies without the user's clients and destinations, as a
-    fallback if Kubernetes rejects those rules."""
+    """Build strict versions of the cluster's NetworkPolicies, without the extra clients and
+    destinations that the user allows. They serve as a fallback if Kubernetes rejects the user's
+    rules."""
     wished = cluster.spec.network_policy
     # An empty list of clients would admit everybody.
     own = {"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}
@@ -136,7 +137,8 @@ def _client_rule(cluster: Cluster, others: list[Object], operator_namespace: str
 
 
 def _egress(cluster: Cluster, *ports: int) -> list[Object]:
-    """Build egress rules that allow DNS, these ports of the nodes, and the user's destinations."""
+    """Build NetworkPolicy egress rules that let a pod reach DNS, the given `ports` on the cluster's
+    nodes, and whatever the user lists in `spec.networkPolicy.egress`."""
     nodes = {
         "to": [{"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}],
         "ports": [{"port": port, "protocol": "TCP"} for port in ports],

@@ -24,8 +24,8 @@ API = 'route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"'
 it, so that health probes, scrapes and admin calls do not dilute that rate."""
 
 WINDOW = "[5m]"
-"""The time range of `rate()` queries. It has enough samples at scrape intervals of up to a
-minute."""
+"""The time range of the PromQL `rate()` queries in alerts. It is long enough even if Prometheus
+scrapes only once a minute."""
 
 UNANSWERED_PER_MINUTE_MAX = 1
 ERROR_SHARE_MAX = 0.05
@@ -56,9 +56,12 @@ STATUS_ALERTS = {
         "erasures-are-not-saved",
     ),
 }
-"""The alerts for backup and restore problems, as (delay, severity, summary, runbook section). The
-nodes have no metrics for these problems, so the operator adds an alert's rule while the cluster's
-status shows the problem."""
+"""The Prometheus alerts for backup and restore problems. Maps each alert's name to its delay,
+severity, summary and runbook section.
+
+No metric reveals these problems. Instead, the operator installs an always-firing rule for as long
+as it sees the problem.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,7 @@ class Target:
     namespace: str
     name: str
     replicas: int
-    """The wanted number of nodes."""
+    """The number of nodes that the cluster should have. An alert fires if fewer are ready."""
     backup_age_s_max: int | None = None
     """The age at which the last backup is overdue, or None if backups are not scheduled."""
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -167,7 +170,8 @@ CONDITION_ALERTS = {
         "The machine of {} holds a majority of some shards.",
     ),
 }
-"""The name, delay, severity and summary of the alert for each node condition."""
+"""Maps each health problem that a node can have, such as a full disk, to its Prometheus alert:
+`(name, delay, severity, summary)`. `{}` in the summary stands for the node's name."""
 
 SERVICE_ALERTS = {
     OutsideService.FILES: (
@@ -259,8 +263,9 @@ def gateway_faults(matchers: str) -> GatewayFaults:
 
 
 def operator_down(matchers: str) -> str:
-    """Build a query that returns a result if an operator has reported on a cluster within the last
-    day, but none reconciles it now. It stays empty if Prometheus has never scraped the operator."""
+    """Build a PromQL query that returns a result when the operator has stopped reconciling the
+    cluster selected by `matchers`. The query stays empty unless Prometheus has seen the operator's
+    metrics within the last day."""
     reconciled = f"contextstore_operator_cluster_reconciled{{{matchers}}}"
     return f"group(present_over_time({reconciled}[1d])) unless on () {reconciled} == 1"
 
@@ -481,14 +486,16 @@ def _of_archive_and_backups(target: Target | None) -> Iterator[Alert]:
 
 
 def _expected(role: str, metric: str, alert: str) -> str:
-    """Build a PromQL query for the scrape jobs that should be exporting `metric`, so that `alert`
-    can fire when the metric is missing.
+    """Build a PromQL query for the Prometheus jobs that ought to be exporting `metric`. An alert
+    needs this list to notice that a job has gone silent.
 
-    A job is included if it exported the metric within the last day, or has the label
-    `contextstore=<role>`. A job for which the alert is already active stays included as long as it
-    has targets.
+    Args:
+        role: "node", "gateway" or "operator". Jobs labelled `contextstore=<role>` always count.
+        metric: Jobs that exported this metric within the last day count too.
+        alert: The alert's name. It is used to keep an active alert firing beyond that day.
     """
-    # The operator's rules have alerts of the same names, with the job of the nodes.
+    # The empty `context_cluster` excludes the per-cluster alerts that the operator installs, which
+    # have the same names and carry the nodes' job.
     fires = f'ALERTS{{alertname="ContextStore{alert}",context_cluster=""}}'
     return (
         f'group by ({CLUSTER}) (present_over_time({metric}[1d]) or up{{contextstore="{role}"}}'
@@ -497,8 +504,8 @@ def _expected(role: str, metric: str, alert: str) -> str:
 
 
 def _quorum_lost(target: Target | None) -> str:
-    """Build a query for clusters with leaderless shards. It takes the minimum over the nodes,
-    because a leader exists if any node sees it."""
+    """Build a PromQL query that selects the clusters in which some shard has no leader."""
+    # Take the minimum over the nodes, because a leader exists if any node sees it.
     return f"min by ({CLUSTER}) ({_series(target, 'shards_leaderless')}) > 0"
 
 

@@ -1,7 +1,8 @@
-"""The Jobs that run `contextstore backup` for a cluster, and its CronJobs.
+"""Builds the Kubernetes Jobs and CronJobs that back up and restore a cluster by running
+`contextstore backup`.
 
-A command's result goes to the termination message of its container, so the operator needs no access
-to logs. `planning/job_state.py` reads it.
+Each Job writes its result to its container's termination message, so the operator can read the
+result without access to logs (see `planning/job_state.py`).
 """
 
 from context_node.base.durations import parse_duration_s, stored_retention
@@ -27,9 +28,10 @@ KEPT_S = 24 * 3600
 """How long the Job of a failed backup or a completed restore is kept, so that its logs can be
 read."""
 
-# The arguments of the script are the options of `prune`. Its failure leaves the backup complete. A
-# termination message has at most 4096 bytes. Exit code 3 is that of a stored backup that lacks
-# corrupt files: a retry would not help, and the result says so.
+# The script's arguments are passed to `backup prune`. A failed prune does not fail the backup. The
+# output is cut because a termination message holds at most 4096 bytes. Exit code 3 means that the
+# backup was stored without some corrupt files. It counts as success, because a retry would not help
+# and the result reports the files.
 BACKUP = """\
 contextstore backup create "$DESTINATION" --name "$NAME" --exists-ok --json \\
   > /dev/termination-log || { code=$?; [ $code = 3 ] || exit $code; }
@@ -45,7 +47,8 @@ ERASURES = 'exec contextstore backup erasures "$DESTINATION" "$@" --json > /dev/
 LIST = 'exec contextstore backup list "$DESTINATION"'
 
 SHORT_S = 600
-"""The timeout of the short Jobs, which list backups or record which data was erased."""
+"""The timeout, in seconds, of the quick helper Jobs that copy no chat data, such as the one that
+lists backups."""
 
 RESOURCES: Object = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 """The default CPU and memory requests of a backup or restore Job."""
@@ -54,9 +57,12 @@ RESOURCES: Object = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 def cron_jobs(
     cluster: Cluster, image: str, *, is_tls: bool, is_serving: bool, assigns_user: bool
 ) -> list[tuple[bool, Object]]:
-    """Build the CronJobs that schedule backups, list them, and save the list of erased data. Each
-    is paired with True if it should exist, or False if it should be deleted. `is_tls` says whether
-    the nodes currently serve TLS."""
+    """Build a cluster's three backup CronJobs. One schedules backups, one lists them, and one
+    records erased data so that a restore does not bring it back.
+
+    Returns `(should exist, CronJob)` pairs, so that the caller can delete those not needed.
+    `is_serving` means that the cluster has started and is not being restored.
+    """
     wished, source = cluster.spec.backup, restore_source(cluster)
     own = None if wished is None else wished.destination
     listed = (own or source) if is_serving else (source or own)
@@ -78,8 +84,9 @@ def cron_jobs(
 
 
 def restore_source(cluster: Cluster) -> Destination | None:
-    """Return the location that `bootstrap.fromBackup` restores from, or None if that field is unset
-    or refers to a ContextBackup."""
+    """Return the bucket or volume from which the cluster's spec asks to restore a backup. Returns
+    None if the spec asks for no restore, or names a ContextBackup resource instead of a
+    location."""
     wished, own = cluster.spec.bootstrap.from_backup, cluster.spec.backup
     if wished is None or wished.backup_ref is not None:
         return None
@@ -87,7 +94,8 @@ def restore_source(cluster: Cluster) -> Destination | None:
 
 
 def problems(cluster: Cluster, fields: Object) -> list[str]:
-    """Return the names of the alerts that should fire, given the `fields` of `status.backup`."""
+    """Return the names of the backup alerts that should fire for a cluster, such as
+    `ForeignBackups`. `fields` is the content of the cluster's `status.backup`."""
     if cluster.spec.backup is None:
         return []
     is_checked = fields.get("checkedDestination") == location(cluster.spec.backup.destination)
@@ -202,9 +210,11 @@ def backup(
 def restore(
     cluster: Cluster, source: Destination, name: str, image: str, *, assigns_user: bool
 ) -> Object:
-    """The `spec` of a Job that restores the backup `name`, or the newest if that is empty."""
+    """Build the spec of a Job that restores the backup `name` from `source` into the cluster. An
+    empty `name` selects the newest backup."""
     meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
-    # The clients' Service has no pods yet, and certificates lack the name of the headless one.
+    # Connect to pod 0 directly. The clients' Service has no endpoints during a restore, and the TLS
+    # certificate does not cover the headless Service's name.
     host = names.host(meta.name, meta.namespace, 0)
     words = [RESTORE, "--optional"] if wished is not None and wished.optional else [RESTORE]
     container = _container(cluster, source, host, name, words, is_tls=cluster.spec.is_tls)

@@ -1,5 +1,5 @@
-"""Builds the variables and volumes that give pods access to object storage. Jobs use it for
-backups, and nodes for files."""
+"""Builds the environment variables and volumes that give pods access to an object storage bucket.
+Buckets hold backups, and files attached to messages."""
 
 from context_operator.resources.spec import Destination, Object, ObjectStorage
 
@@ -39,8 +39,10 @@ def node_settings(bucket: ObjectStorage | None) -> dict[str, str]:
 
 
 def node_volumes(bucket: ObjectStorage | None) -> list[Object]:
-    """Build a node's volumes for the bucket's CA certificate and credentials. The credentials are
-    files so that running pods see changes. Pods start even if the credentials are missing."""
+    """Build the volumes that give a node's pod the credentials and CA certificate for an object
+    storage bucket."""
+    # The credentials are mounted as files so that running pods see changes. They are optional, so
+    # that pods start even if the Secret is missing.
     source = {"secretName": node_secret(bucket), "optional": True, "defaultMode": 0o440}
     own = [{"name": CREDENTIALS_VOLUME, "secret": source}] if node_secret(bucket) else []
     return [*own, *volumes(bucket)]

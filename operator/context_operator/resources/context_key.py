@@ -1,11 +1,11 @@
-"""The ContextKey resource, with which an app requests an API key, and the functions that generate
-and rotate that key and build the app's Secret.
+"""Defines the ContextKey resource, with which an app requests an API key and receives it in a
+Secret. Also generates and rotates those keys.
 
-A generated key is derived from its id and the operator's own key. So the nodes can get it before it
-is stored in any Secret, and no app starts with a key that does not work yet.
+A generated key is computed from its id and the operator's own API key. This lets the operator send
+the key to the nodes before storing it anywhere, so an app never gets a key that does not work yet.
 
-Restoring a namespace from a backup loses the resource's status, so the Secret holds a copy
-(`Record`). To prevent forgery, the copy is trusted only if the resource is annotated with its hash.
+Restoring a namespace from a backup loses the resource's status, so the app's Secret holds a copy of
+it (`Record`). The resource is annotated with a hash of that copy, to detect forgeries.
 """
 
 import hashlib
@@ -33,8 +33,8 @@ from context_operator.resources.spec import (
 KIND = "ContextKey"
 URL, API_KEY = "CONTEXTSTORE_URL", "CONTEXTSTORE_API_KEY"
 PREFIX, CA_CERT = "CONTEXTSTORE_PREFIX", "CONTEXTSTORE_CA_CERT"
-"""The entry names in a ContextKey's Secret. They match the environment variables that the clients
-read."""
+"""The names of the entries in the Secret that gives an app its API key. They match the environment
+variables that the client libraries read."""
 
 
 class KeyLimits(msgspec.Struct, frozen=True, rename="camel"):
@@ -64,7 +64,8 @@ class KeySpec(msgspec.Struct, frozen=True, rename="camel"):
 class PreviousKey(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     key_id: str
     replaced_at: str = ""
-    """When a newer key replaced this one in the Secret (RFC 3339). Empty until then."""
+    """When this API key was replaced by a newer one in the app's Secret (RFC 3339), which starts
+    its grace period. Empty if the Secret has not been updated yet."""
 
 
 class KeyStatus(msgspec.Struct, frozen=True, rename="camel"):
@@ -72,7 +73,8 @@ class KeyStatus(msgspec.Struct, frozen=True, rename="camel"):
     the replaced keys that are still valid."""
 
     uid: str = ""
-    """The uid of the ContextKey that this status was written for."""
+    """The uid of the ContextKey resource that this status belongs to. It keeps a recreated resource
+    of the same name from inheriting the old one's API keys."""
     observed_generation: int = -1
     secret_name: str = ""
     key_id: str = ""
@@ -82,7 +84,8 @@ class KeyStatus(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def key_ids(self) -> list[str]:
-        """The ids of the valid keys, the newest last."""
+        """The ids of the app's valid API keys: any old keys still in their grace period, followed
+        by the current key."""
         return [*(one.key_id for one in self.previous_keys), self.key_id] if self.key_id else []
 
 
@@ -92,8 +95,9 @@ UnixSeconds = Annotated[int, msgspec.Meta(ge=0, le=2**35)]
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The part of a ContextKey's status that is copied to its Secret, so that it survives a restore
-    of the namespace."""
+    """The rotation history of an app's API key, stored in an annotation on the app's Secret. It
+    duplicates the ContextKey resource's status, which is lost if the namespace is restored from a
+    backup."""
 
     name: str
     cluster: str
@@ -129,8 +133,11 @@ class ContextKey(msgspec.Struct, frozen=True):
 
 
 def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
-    """Return a ContextKey's status after applying any requested rotation and dropping expired keys.
-    `given` is the user's key from `keySecretRef`, or an empty string."""
+    """Return a ContextKey resource's status, updated for any API key rotation that the user has
+    requested. Old keys whose grace period has ended are dropped.
+
+    `given` is an API key that the user has supplied, or "" if there is none.
+    """
     status, spec = key.status, key.spec
     key_id = id_and_hash(given)[0] or status.key_id
     is_current = identity.is_generated(key_id) and status.rotation >= spec.rotation
@@ -155,9 +162,12 @@ def id_and_hash(plain: str) -> tuple[str, str]:
 
 
 def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
-    """Return the plaintext of the API key `key_id`. This is `held`, the key in the app's Secret, if
-    that matches the id and `known_hash`. Otherwise a generated key is derived again from
-    `operator_key`, and a user-supplied key gives an empty string."""
+    """Return the plaintext of the API key `key_id`, or "" if it cannot be recovered.
+
+    `held` is the key now in the app's Secret, and is returned if it has this id and `known_hash`.
+    Otherwise the key is recomputed from `operator_key`, which works only for keys that the operator
+    generated.
+    """
     # Preferring the stored key keeps it valid even after the operator's key has changed.
     if key_id and id_and_hash(held) == (key_id, known_hash):
         return held
@@ -167,8 +177,12 @@ def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
 
 
 def record(key: ContextKey, hashes: dict[str, str]) -> Record:
-    """Build the copy of a ContextKey's status that is stored on its Secret. All previous keys must
-    have `replaced_at` set. `hashes` maps key ids to hashes."""
+    """Build the rotation history of an app's API key, to be saved on the app's Secret in case the
+    ContextKey resource loses its status.
+
+    `hashes` maps key ids to key hashes. Every entry of `key.status.previous_keys` must have
+    `replaced_at` set.
+    """
     previous = {
         one.key_id: (hashes[one.key_id], int(datetime.fromisoformat(one.replaced_at).timestamp()))
         for one in key.status.previous_keys
@@ -178,8 +192,9 @@ def record(key: ContextKey, hashes: dict[str, str]) -> Record:
 
 
 def read_record(key: ContextKey, found: Object) -> Record | None:
-    """Read the copy of a ContextKey's status from a Secret. Returns None if it is invalid, or
-    belongs to another key or cluster."""
+    """Read the rotation history of an app's API key from an annotation on the Secret `found`.
+    Returns None if the annotation is missing, invalid, or written for a different ContextKey or
+    cluster."""
     text = (found["metadata"].get("annotations") or {}).get(names.KEY_RECORD, "")
     try:
         kept = msgspec.json.decode(text, type=Record)

@@ -1,4 +1,5 @@
-"""The objects of `spec.gateway`: pods that serve OpenAI's API in front of a model's server."""
+"""Builds the Deployment and Service of a cluster's gateway, the OpenAI-compatible proxy in front of
+a model server."""
 
 import json
 
@@ -14,8 +15,8 @@ REPLICAS = 2
 """The default number of gateway pods."""
 
 DRAIN_S, STOP_S = 120, 10
-"""The minimum time that a stopping gateway allows for open responses to finish, and the extra time
-that it then needs to exit."""
+"""Shutdown times of a gateway pod, in seconds. It gets at least `DRAIN_S` to finish responses in
+progress, and then `STOP_S` to exit."""
 
 
 def deployment(
@@ -110,8 +111,9 @@ def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bo
 
 
 def _environment(cluster: Cluster) -> list[Object]:
-    """Return the gateway options that were added after version 0.1, as environment variables. A
-    cluster may still run 0.1, which rejects unknown arguments but ignores unknown variables."""
+    """Build the environment variables of the gateway's container."""
+    # Options added after version 0.1 go here rather than on the command line. A cluster may still
+    # run 0.1, which rejects unknown arguments but ignores unknown variables.
     options = {
         "SECRET_FILE": f"{SECRET_DIR}/{names.SECRET_FILE}",
         "CORS_ORIGINS": cluster.spec.config.get("cors_origins"),
@@ -142,13 +144,13 @@ def _container(gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
 
 
 def _files(cluster: Cluster, gateway: GatewaySpec, *, is_tls: bool) -> dict[str, Object]:
-    """Build the gateway's volumes, by mount path. Pods start even if the model server's API key is
-    missing."""
+    """Build the volumes with the gateway's keys and certificates, keyed by mount path."""
     own = [{"key": names.GATEWAY_SECRET, "path": names.SECRET_FILE}]
     secrets = names.secrets(cluster.metadata.name)
     found = {SECRET_DIR: pods.secret_volume("gateway-secret", secrets, items=own)}
     if (entry := gateway.secret_ref) is not None:
         items = [{"key": entry.key, "path": KEY_FILE}]
+        # Optional, so that pods start even if the model server's API key is missing.
         found[KEY_DIR] = pods.secret_volume("upstream", entry.name, items=items, optional=True)
     if is_tls:
         found[names.TLS_DIR] = pods.secret_volume("tls", names.tls(cluster.metadata.name))

@@ -20,7 +20,7 @@ OPERATOR_KEY_ID = "operator"
 BACKUP_KEY_ID = "contextstore-backup"
 CLIENT_KEY_ID = "client"
 CONTEXT_KEY_ID = "ctxk"
-"""The first part of the ids that the operator generates for ContextKeys."""
+"""The prefix of the API key ids that the operator generates for ContextKey resources."""
 API_KEY_ENTRY = "api-key"
 KEY = re.compile(r"cs_([A-Za-z0-9-]{1,64})_([A-Za-z0-9_-]{22,128})")
 SCOPES = ("read", "write", "admin")
@@ -46,9 +46,12 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
 
 
 def default_image(cluster: Cluster, known: Object) -> str:
-    """Return the container image that was recorded for a cluster whose spec names none, or an empty
-    string. It is read from the ConfigMap `known`, or from the cluster's status if the ConfigMap has
-    lost it."""
+    """Return the container image that was saved as this cluster's default, or "" if none was. The
+    default applies when the spec names no image.
+
+    The image is read from `known`, the cluster's identity ConfigMap, with the cluster's status as a
+    fallback.
+    """
     data = known.get("data") or {}
     return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
 
@@ -121,8 +124,8 @@ def policy_list(cluster: Cluster, known: dict[str, str]) -> Object:
 
 
 def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
-    """Build the Secret with the API keys of the policies' models and webhooks. `keys` maps policy
-    names to base64 values."""
+    """Build the Secret with the API keys that nodes need when a policy calls a summary model or a
+    webhook. `keys` maps each policy's name to its base64-encoded key."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -132,14 +135,17 @@ def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
 
 
 def is_owned(cluster: Cluster) -> bool:
-    """Return whether deleting the cluster also deletes its id and secrets. They follow the
-    retention policy of the volumes."""
+    """Return whether the ConfigMap with the cluster's id and its generated Secrets should be
+    deleted along with the cluster. They are deleted only if the data volumes are too."""
     return cluster.spec.storage.retention_policy.when_deleted == "Delete"
 
 
 def keys(cluster: Cluster, lines: list[str], issued: Sequence[str] = ()) -> Object:
-    """Build the Secret that tells the nodes which API keys to accept. Each of the `lines` describes
-    one key, by its hash. `issued` holds those of the lines that come from ContextKey resources."""
+    """Build the Secret that tells the nodes which API keys to accept.
+
+    `lines` has one JSON line per key, with its hash and permissions. `issued` repeats the lines
+    that come from ContextKey resources, whose ids are noted in an annotation.
+    """
     ids = {names.CONTEXT_KEYS: " ".join(parse_line(line).id for line in issued)}
     return {
         "apiVersion": "v1",
@@ -188,8 +194,8 @@ def parse_line(line: str) -> StoredKey:
 
 
 def client_lines(file: str) -> list[str]:
-    """Return the lines of the nodes' API key file that hold the default client keys, which the
-    operator generated for the Secret `<cluster>-api-key`."""
+    """Find the default client API keys that the operator has generated. `file` is the text of the
+    nodes' list of accepted keys, and the matching lines are returned."""
     return [
         line
         for line in file.splitlines()
@@ -222,14 +228,18 @@ def is_reserved(key_id: str) -> bool:
 
 
 def is_generated(key_id: str) -> bool:
-    """Whether the id is of the kind that the operator generates for ContextKeys."""
+    """Return whether an API key id has the prefix that the operator uses when it generates keys for
+    ContextKey resources."""
     return key_id.startswith(f"{CONTEXT_KEY_ID}-")
 
 
 def probe_key(operator_key: str, file: str) -> str:
-    """Return an API key for testing whether a node has loaded this version of the list of accepted
-    keys (`file`). No other version contains that key. Returns an empty string if the list has no
-    test key."""
+    """Return an API key with which the operator can test whether a node has loaded `file`, a list
+    of accepted API keys.
+
+    Each version of the list includes its own test key, so a node with an older version rejects the
+    key. Returns "" if `file` has no test key.
+    """
     ids = [_key_lines.decode(line).id for line in file.splitlines()]
     found = next((one for one in ids[::-1] if one.startswith(f"{OPERATOR_KEY_ID}-")), "")
     return _renamed(operator_key, found) if found else ""
@@ -245,9 +255,12 @@ def short_hash(*texts: str) -> str:
 
 
 def key_lines(entries: dict[str, str]) -> list[str]:
-    """Convert the entries of a Secret of API keys to the JSON lines, one hashed key each, that the
-    nodes read. The entry `keys.jsonl` already holds such lines, and every other entry is a
-    plaintext key. Raises `BadKeys` for an invalid or duplicate key."""
+    """Convert a Secret's API keys to the format that nodes read: one JSON line per key, with its
+    hash. Raises `BadKeys` for an invalid or duplicate key.
+
+    Each of the `entries` is a plaintext key, except `keys.jsonl`, which is already in the nodes'
+    format.
+    """
     lines = []
     for name, text in sorted(entries.items()):
         if name != names.KEYS_FILE:

@@ -1,4 +1,5 @@
-"""Objects of the Prometheus operator: scraping and alerts."""
+"""Builds the PodMonitors and the PrometheusRule with which Prometheus scrapes a cluster and alerts
+on it."""
 
 from context_node.base.durations import parse_duration_s
 from context_operator.resources import alerts, backup_jobs, names
@@ -101,8 +102,8 @@ def _cluster_label(cluster: Cluster) -> Object:
 
 
 def _over_tls(cluster: Cluster) -> Object:
-    """Build the TLS settings of a scrape endpoint. They also fit the gateway, which uses the nodes'
-    certificate."""
+    """Build the PodMonitor settings for scraping a cluster's nodes or gateway over HTTPS. Both use
+    the same certificate."""
     meta = cluster.metadata
     authority = {"configMap": {"name": names.authority(meta.name), "key": "ca.crt"}}
     trusts = {"ca": authority, "serverName": f"{meta.name}.{meta.namespace}.svc"}

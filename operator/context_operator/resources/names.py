@@ -16,8 +16,8 @@ KEYS_FILE = "keys.jsonl"
 SECRET_DIR = "/etc/contextstore/cluster"
 SECRET_FILE = "secret"
 GATEWAY_SECRET = "gateway-secret"
-"""The name of the Secret entry with the key from which gateways derive the ids of the chats that
-they store. All of a cluster's gateway pods share it, so they agree on each chat's id."""
+"""The name of the Secret entry that holds the random key shared by a cluster's gateway pods. They
+derive chat ids from this key, so every pod gives a chat the same id."""
 ARCHIVE_DIR = "/etc/contextstore/archive"
 ARCHIVE_FILE = "uri"
 TLS_DIR = "/etc/contextstore/tls"
@@ -35,17 +35,18 @@ KEY_RECORD = f"{GROUP}/key-record"
 """The annotation on an app's Secret that holds the rotation history of its API key, as JSON. The
 ContextKey's status is rebuilt from it after the namespace is restored from a backup."""
 SECRET_HASH = f"{GROUP}/secret-hash"
-"""Annotation of a ContextKey: a hash of its Secret, which proves after a restore that the two
-belong together."""
+"""The annotation on a ContextKey resource that holds a hash of the Secret created for it. If both
+are restored from a backup, the hash proves that they belong together."""
 CONTEXT_KEYS = f"{GROUP}/context-keys"
-"""The annotation on the Secret of accepted API keys that lists which key ids come from ContextKey
-resources, separated by spaces."""
+"""The annotation that lists the ids of the API keys issued for ContextKey resources, separated by
+spaces. It is set on the Secret from which nodes read their accepted keys."""
 SEEN_AS = f"{GROUP}/seen-as"
 """The annotation in which the operator records a ContextCluster's name and uid, as NAME/UID. A copy
 restored from a backup keeps the annotation but gets a new uid, which is how the operator recognizes
 it."""
 SINCE = f"{GROUP}/since"
-"""Annotation of the nodes' certificate: the time of its last change."""
+"""The annotation on a TLS Secret that records when the operator last changed it. Used to space out
+the steps of a CA rotation."""
 RESTART_HASH = f"{GROUP}/restart-hash"
 """Annotation of a pod: the hash of the settings that it was started with. Pods are restarted only
 if the hash of the current settings differs."""
@@ -53,52 +54,62 @@ SCHEME = f"{GROUP}/scheme"
 """The annotation that says whether a pod serves `http` or `https`. A cluster has pods of both kinds
 while TLS is being turned on or off."""
 FILES = f"{GROUP}/files"
-"""Annotation of a pod: a hash of its mounted credentials. A change makes kubelet update the files
-at once, not after a minute."""
+"""The pod annotation that holds a hash of the pod's mounted credentials. Updating it makes kubelet
+refresh the mounted files at once, instead of about a minute later."""
 WOKEN = f"{GROUP}/woken"
 """Annotation of a StatefulSet: a timestamp that the operator updates to make Kubernetes retry
 creating a pod or claim."""
+# Counting the volumes would not do, because a scale-down may have left extra ones behind.
 HIBERNATED = f"{GROUP}/hibernated-replicas"
 """The annotation that records how many pods a StatefulSet had before `spec.hibernate` scaled it to
-zero, so that the same number start again. The number of volumes may be higher, after a
-scale-down."""
+zero, so that the same number can be started again."""
 STORAGE_CLASS = f"{GROUP}/storage-class"
-"""The annotation that records which `storage.storageClassName` the user had set when a volume claim
-was created. The claim's own field cannot show that none was set, because Kubernetes fills in the
-default."""
+"""The annotation on a PersistentVolumeClaim that records which storage class the user had asked
+for, or "" for the default. The claim's own field cannot tell these cases apart, because Kubernetes
+fills in the default class."""
 STAYING = f"{GROUP}/staying"
-"""The annotation on a pod created during a scale-down, with the number of pods that the cluster is
-shrinking to. It keeps the operator from trying twice to move that pod to another machine."""
+"""The annotation that marks a pod as created during a scale-down. Its value is the target number of
+pods.
+
+Before a scale-down, the operator may recreate a pod in the hope that it lands on a less crowded
+machine. The annotation shows that it has already tried.
+"""
 REPLACE = f"{GROUP}/replace"
-"""Annotation of a cluster: the ordinal of a pod whose volume should be replaced."""
+"""The annotation that a user sets on a ContextCluster to give one pod a new, empty volume. The
+value is the pod's name or StatefulSet index."""
 RESTARTED_AT = f"{GROUP}/restartedAt"
-"""Annotation of a cluster: a new value restarts its pods, one by one."""
+"""The annotation that a user sets to a new value on a ContextCluster to restart its pods, one at a
+time."""
 KUBECTL_RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 """Annotation that `kubectl rollout restart` gives the pods' template."""
 ROLLED_AT = f"{GROUP}/rolledAt"
 """The annotation in which a StatefulSet remembers the time of the last `kubectl rollout
 restart`."""
+# The operator copies the value to the nodes' Secret, to mark the request as handled.
 ROTATE_SECRET = f"{GROUP}/rotateSecret"
-"""The annotation that a user sets to a new value on a ContextCluster, to replace the secret with
-which its nodes authenticate each other. The operator copies the value to the Secret, to mark the
-request as handled."""
+"""The annotation that a user sets on a ContextCluster to rotate the secret with which its nodes
+authenticate each other. Each new value triggers one rotation."""
 EARLIER_REQUESTS = f"{GROUP}/earlier-requests"
-"""The annotation that lists hashes of the earlier values of `restartedAt` or `rotateSecret`,
-separated by spaces. If a GitOps tool puts an old value back, the list prevents another restart or
-rotation."""
+"""The annotation in which the operator remembers the restart and secret rotation requests that it
+has already handled, as space-separated hashes. This keeps it from repeating one when a GitOps tool
+reverts the ContextCluster to an older version."""
 RESTART_RECORDS = (RESTARTED_AT, ROLLED_AT, EARLIER_REQUESTS)
-"""The annotations with which a StatefulSet records requests for restarts."""
+"""The annotations in which the operator records the user's restart requests on the StatefulSet, so
+that each request restarts the pods only once."""
 SCHEDULED = f"{GROUP}/scheduled"
 """Label of the Jobs and ContextBackups that come from the backup schedule."""
 SCHEDULED_FOR = f"{GROUP}/scheduled-for"
-"""Annotation of a scheduled ContextBackup: the uid of its cluster."""
+"""The annotation on a scheduled ContextBackup that holds its cluster's uid. The operator uses it to
+avoid rerunning backups that were scheduled for an earlier cluster of the same name."""
 ERASURES_TO = f"{GROUP}/erasures-to"
-"""The annotation that says to which backup location a Job writes the list of erased data. That list
-keeps a restore from bringing the data back."""
+"""The annotation that marks a Job as an erasure Job, and names the backup location it writes to.
+Such a Job saves a list of erased data there, so that restoring a backup does not bring the data
+back."""
+# The cluster is identified by the uid of its identity ConfigMap.
 RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
-"""The annotations with which the operator detects an outdated restore Job. The first identifies the
-target cluster, by the uid of the ConfigMap with its id. The second is a hash of the Job's settings
-and Secrets."""
+"""The annotations on a restore Job that say what it was created for, so that the operator can
+replace an outdated Job. `RESTORE_INTO` identifies the target cluster, and `RESTORE_FROM` is a hash
+of the Job's settings and credentials."""
 RESTORED = f"{GROUP}/restored"
 """A label that keeps clients away while a backup is being restored. It is added to the selector of
 their Service, and since no pod has it, the Service has no endpoints."""
@@ -106,23 +117,27 @@ INHERITED = f"{GROUP}/inherited"
 """The annotation that lists which labels and annotations an object got from the cluster's
 `spec.inheritedMetadata`, such as `labels:team`. The operator needs the list to remove them when
 they leave the spec."""
+# Needed when Argo CD tracks its objects by the label `app.kubernetes.io/instance`.
 NOT_PRUNED = {
     "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
     "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
 }
-"""Annotations that keep Argo CD from deleting an object without an owner. When Argo CD tracks by
-the label `app.kubernetes.io/instance`, it assumes that such an object was removed from Git."""
+"""Annotations that keep Argo CD from deleting objects that the operator creates without an owner
+reference. Argo CD can mistake such an object for one of its own that was removed from Git."""
 BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
 """The key under which a cluster's ConfigMap and status record the container image to use if the
 spec names none."""
 RESTORE, RESTORE_PENDING = "restore", "pending"
-"""The ConfigMap key that records whether a new cluster has been restored from its backup, and the
-key's value until then. Afterwards the value is the restore's result as JSON."""
+"""`RESTORE` is the ConfigMap key that tracks restoring a new cluster from a backup. Its value is
+`RESTORE_PENDING` until the restore ends, and then the result as JSON."""
 SERVED_UID = "servedUid"
-"""The ConfigMap key that records the uid of the ContextCluster whose nodes were last seen running.
-If the current uid differs, the resource was recreated, and empty volumes may be refilled from a
-backup."""
+"""The ConfigMap key under which the operator saves a ContextCluster's uid once its nodes are
+running.
+
+A different uid later shows that the resource was recreated. Only in that case may the operator
+refill empty volumes from a backup without asking the user.
+"""
 
 
 def peers(cluster: str) -> str:
@@ -131,8 +146,8 @@ def peers(cluster: str) -> str:
 
 
 def identity(cluster: str) -> str:
-    """Return the name of the ConfigMap with the cluster's id, which guards against bootstrapping
-    twice."""
+    """Return the name of the ConfigMap that holds the cluster's id and records whether it has ever
+    started."""
     return f"{cluster}-identity"
 
 
@@ -163,7 +178,8 @@ def authority(cluster: str) -> str:
 
 
 def authority_key(cluster: str) -> str:
-    """Return the name of the Secret with the CA's private key in TLS mode SelfSigned."""
+    """Return the name of the Secret with the private key of the CA that the operator creates when
+    `spec.tls.mode` is `SelfSigned`."""
     return f"{cluster}-ca-key"
 
 
@@ -193,7 +209,8 @@ def policies(cluster: str) -> str:
 
 
 def compactor_keys(cluster: str) -> str:
-    """Return the name of the Secret with the API keys of the policies' models and webhooks."""
+    """Return the name of the Secret with the API keys that nodes need when a policy calls a summary
+    model or a webhook."""
     return f"{cluster}-compactor-keys"
 
 
@@ -305,7 +322,8 @@ def gateway_selector(cluster: str) -> dict[str, str]:
 
 
 def scheduled_selector(cluster: str) -> dict[str, str]:
-    """Labels that select the ContextBackups of this cluster's schedule."""
+    """Return the labels that select the ContextBackup resources created by this cluster's backup
+    schedule."""
     return {"app.kubernetes.io/instance": cluster, SCHEDULED: "true"}
 
 
@@ -318,7 +336,8 @@ def labels(cluster: str) -> dict[str, str]:
 
 
 def is_ours(found: dict[str, Any], cluster: str) -> bool:
-    """Whether an object was created for this cluster."""
+    """Return whether the labels of a Kubernetes object show that the operator created it for
+    `cluster`."""
     held: dict[str, str] = found["metadata"].get("labels") or {}
     return (
         held.get("app.kubernetes.io/managed-by") == MANAGER
@@ -355,8 +374,11 @@ def inherit(
     *,
     is_owned: bool = True,
 ) -> dict[str, Any]:
-    """Merge an object's own labels and annotations with `spec.inheritedMetadata`. The object's own
-    values win, and keys that the operator uses are never inherited."""
+    """Build the labels and annotations for one of a cluster's Kubernetes objects, by adding those
+    in `spec.inheritedMetadata` to the object's own. The object's own values take precedence.
+
+    Pass `is_owned=False` for an object without an owner reference, to keep Argo CD from pruning it.
+    """
     given, reserved = cluster.spec.inherited_metadata, labels(cluster.metadata.name)
     found: dict[str, Any] = {}
     record = []
@@ -364,6 +386,7 @@ def inherit(
         ("labels", given.labels, own_labels),
         ("annotations", given.annotations, {**own_annotations, **({} if is_owned else NOT_PRUNED)}),
     ):
+        # The user must not override keys that the operator relies on.
         keys = sorted(key for key in entries.keys() - reserved if not key.startswith(f"{GROUP}/"))
         found[part] = {**{key: entries[key] for key in keys}, **own}
         record += [f"{part}:{key}" for key in keys]

@@ -1,4 +1,4 @@
-"""The template that the pods of nodes, gateways and backups share."""
+"""Builds the parts of a pod template that node, gateway and backup pods have in common."""
 
 from collections.abc import Mapping
 
@@ -80,8 +80,8 @@ def secret_volume(name: str, secret: str, **more: object) -> Object:
 
 
 def spread(selector: Object) -> list[Object]:
-    """Spread pods evenly over zones and machines if possible. It is only a preference, because a
-    volume may bind a pod to its machine."""
+    """Build topology spread constraints that distribute the selected pods evenly over zones and
+    machines. They are only preferences, because a local volume may tie a pod to its machine."""
     return [
         {
             "maxSkew": 1,

@@ -1,4 +1,5 @@
-"""How old the last backup may be, given the schedule of a CronJob."""
+"""Works out from a backup's cron schedule how old the last backup may get before an alert should
+fire."""
 
 import re
 from datetime import datetime, timedelta
@@ -8,9 +9,8 @@ from itertools import pairwise, takewhile
 from cronsim import CronSim, CronSimError
 
 GRACE_S_MIN, GRACE_S_MAX = 10 * 60, 2 * 3600
-"""The least and the most time that a scheduled backup gets to finish before it is reported as
-overdue. The time allowed is the longest gap between two scheduled backups, clamped to this
-range."""
+"""The lower and upper bounds on how many seconds a scheduled backup may be late before an alert
+fires. Within these bounds, a backup may be late by one interval of its schedule."""
 
 _NAMED = {
     "@hourly": "0 * * * *",
@@ -31,9 +31,11 @@ _DAY, _YEARS = timedelta(days=1), timedelta(days=5 * 365)
 
 @lru_cache(maxsize=256)
 def backup_age_s_max(schedule: str) -> int | None:
-    """Return the age at which the last backup is overdue: the schedule's longest interval, plus
-    time for the backup to run. Returns None if the schedule is not understood or runs less than
-    twice in five years."""
+    """Return how many seconds old the last backup may get before it is overdue, given the cron
+    `schedule`. This is the longest gap between two runs, plus time for a backup to finish.
+
+    Returns None if the schedule is invalid or runs less than twice in five years.
+    """
     try:
         gap_s = int(_longest_gap_s(schedule.strip()))
     except (CronSimError, ValueError):

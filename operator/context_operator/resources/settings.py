@@ -1,4 +1,4 @@
-"""The settings of the nodes as environment variables, the same for all pods of a cluster."""
+"""Translates a ContextCluster's spec into the environment variables that configure its nodes."""
 
 from context_node.base.durations import parse_duration_s, stored_retention
 from context_operator.resources import buckets, embeddings, names
@@ -6,8 +6,8 @@ from context_operator.resources.spec import Cluster, Object
 
 PREFIX = "CONTEXTSTORE_"
 JOINED_FIRST = 3
-"""How many pods a new node contacts to join the cluster. The number is fixed, so that scaling
-changes no pod's settings."""
+"""How many pods, counting from pod 0, a new node contacts to join the cluster. The number does not
+depend on the cluster's size, so that scaling leaves the pods' settings unchanged."""
 
 
 def environment(cluster: Cluster) -> list[Object]:

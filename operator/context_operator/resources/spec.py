@@ -55,7 +55,7 @@ class ClaimFolder(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class Destination(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_defaults=True):
-    """Where backups are, and how a pod gets access to them."""
+    """The bucket or volume in which backups are stored, with the credentials for accessing it."""
 
     url: str | None = None
     persistent_volume_claim: ClaimFolder | None = None
@@ -68,7 +68,8 @@ class Destination(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_def
 
 
 class ObjectStorage(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_defaults=True):
-    """A bucket, and how a pod gets access to it."""
+    """The object storage bucket for files attached to messages, with the credentials for accessing
+    it."""
 
     url: str
     endpoint: str | None = None
@@ -80,8 +81,9 @@ class ObjectStorage(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_d
 class FilesSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     object_storage: ObjectStorage | None = None
     abandon_url: str | None = None
-    """To change or remove the bucket for attached files, the user confirms giving up the old bucket
-    by putting its URL here. Only the CRD's validation rules read this field."""
+    """A safeguard against losing the files attached to messages. To change or remove their bucket,
+    the user must confirm by putting the old bucket's URL here. Only the CRD's validation rules read
+    this field."""
 
 
 class Retention(_SpecPart, frozen=True, rename="camel", kw_only=True):
@@ -133,9 +135,9 @@ class ArchiveSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     postgres: PostgresSpec | None = None
     tail_keep: int | None = None
     abandon_schema: str | None = None
-    """When old messages exist only in Postgres, the user must put the current schema's name here to
-    confirm removing the archive or changing its schema. Only the CRD's validation rules read this
-    field."""
+    """A safeguard against losing old messages that exist only in the Postgres archive. To remove
+    such an archive or change its schema, the user must confirm by putting the current schema's name
+    here. Only the CRD's validation rules read this field."""
 
 
 class SecretEntry(_SpecPart, frozen=True, rename="camel"):
@@ -249,10 +251,11 @@ class PodTemplate(_SpecPart, frozen=True, rename="camel", kw_only=True):
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
     service_account_name: str | None = None
+    # A higher default would slow down deleting a namespace, where Kubernetes waits for half of this
+    # time.
     termination_grace_period_seconds: int = 30
-    """How long a pod may take to stop before it is killed. A node needs about 8 s, and loses no
-    data if it is killed. A higher value slows down the deletion of the namespace, where Kubernetes
-    waits for half of this time."""
+    """How many seconds a pod may take to stop before it is killed. A node needs about 8, and loses
+    no data even if it is killed."""
     env: list[Object] = []
     containers: list[Object] = []
     init_containers: list[Object] = []
@@ -263,7 +266,8 @@ class PodTemplate(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """`spec` of a ContextCluster."""
+    """The `spec` of a ContextCluster resource: everything that the user can configure about a
+    cluster."""
 
     replicas: int = 3
     shards: Shards = Shards()
@@ -309,7 +313,8 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
     @property
     def repair_after_s(self) -> int:
-        """Time after which the replicas of an unreachable node are replaced; 0: never."""
+        """How many seconds a node may be unreachable before its replicas are rebuilt on other
+        nodes. 0 means that this automatic repair is off."""
         return 0 if self.rebalance.mode == "Disabled" else parse_duration_s(self.repair.after)
 
     @property
@@ -319,6 +324,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
         if self.shards.replication_factor is not None:
             return self.shards.replication_factor
         most = min(FACTOR_DEFAULT_MAX, self.replicas)
+        # Round down to an odd number, because an extra even voter adds no fault tolerance.
         return most - 1 + most % 2
 
 
@@ -385,7 +391,8 @@ class WebhookSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 
 class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
-    """`spec` of a ContextPolicy."""
+    """The `spec` of a ContextPolicy resource: the cluster that it applies to, and the rules for
+    fitting chats into a window."""
 
     cluster_ref: NameRef
     strategy: str

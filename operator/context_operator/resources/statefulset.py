@@ -1,4 +1,5 @@
-"""The StatefulSet of a cluster. The operator restarts its pods, not Kubernetes' rolling update."""
+"""Builds the StatefulSet that runs a cluster's nodes. Kubernetes' rolling update is turned off,
+because the operator itself decides when a pod can safely restart."""
 
 import hashlib
 import json
@@ -17,9 +18,13 @@ RETENTION = "persistentVolumeClaimRetentionPolicy"
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """The values for the nodes' StatefulSet that the operator works out itself: the current number
-    of pods, their image, and whether the platform assigns their user and group, as OpenShift
-    does."""
+    """The inputs to the nodes' StatefulSet that come from the operator rather than straight from
+    the spec.
+
+    For example, `replicas` stays above the spec's value until a scale-down has moved the data off
+    the surplus pods. `assigns_user` is true if the platform chooses the pods' user id, as OpenShift
+    does.
+    """
 
     replicas: int
     image: str
@@ -75,8 +80,8 @@ def awake_replicas(found: Object) -> int:
 
 
 def claim_of(found: Object, ordinal: int) -> Object:
-    """Build the volume claim that Kubernetes would create for a StatefulSet's pod, for a dry
-    run."""
+    """Build the PersistentVolumeClaim that the StatefulSet `found` would create for its pod with
+    index `ordinal`. Submitting it as a dry run reveals why Kubernetes rejects it."""
     meta, template = found["metadata"], found["spec"]["volumeClaimTemplates"][0]
     at = {"name": names.claim(meta["name"], ordinal), "namespace": meta["namespace"]}
     return {
@@ -88,8 +93,8 @@ def claim_of(found: Object, ordinal: int) -> Object:
 
 
 def pod_of(found: Object, ordinal: int) -> Object:
-    """Build the pod that Kubernetes would create for a StatefulSet, in enough detail for a dry run
-    of admission."""
+    """Build the pod with index `ordinal` that the StatefulSet `found` would create. Submitting it
+    as a dry run reveals why Kubernetes rejects it."""
     meta, template = found["metadata"], found["spec"]["template"]
     at = {"name": names.pod(meta["name"], ordinal), "namespace": meta["namespace"]}
     owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "controller": True}
@@ -116,8 +121,11 @@ def _annotations(cluster: Cluster, *wanted: str) -> dict[str, str]:
 
 
 def restart_hash(cluster: Cluster, image: str) -> str:
-    """Hash the user's settings for pods. Pods are restarted when this hash changes. It excludes
-    what the operator itself adds, so upgrading the operator restarts nothing."""
+    """Hash the settings of a cluster's pods. The operator restarts the pods when this hash changes.
+
+    Fixed parts of the pod template, such as the probes, are left out, so that an operator upgrade
+    which changes them restarts no pods.
+    """
     spec = cluster.spec
     postgres = spec.archive.postgres
     # Only what is set, so that clusters without it keep their hash.
@@ -310,7 +318,8 @@ def placement(cluster: Cluster, selector: Object) -> Object:
 
 
 def apart(selector: Object) -> Object:
-    """Prefer different machines for the pods."""
+    """Build an anti-affinity rule that prefers a separate machine for each pod matching
+    `selector`."""
     term = {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}
     return {
         "podAntiAffinity": {

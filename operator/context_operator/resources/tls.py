@@ -1,4 +1,5 @@
-"""TLS objects of a cluster: the nodes' certificate, its host names, and the trusted authorities."""
+"""Builds the Kubernetes objects that hold a cluster's TLS certificates, and lists the host names
+that the certificates must cover."""
 
 from dataclasses import dataclass
 
@@ -15,8 +16,8 @@ class Pair:
 
 
 def hosts_needed(cluster: Cluster) -> list[str]:
-    """The host names that every certificate for clients must have: those of the Services and
-    the pods."""
+    """Return the host names that the nodes' client-facing TLS certificate must cover: those of the
+    cluster's Services and pods."""
     namespace = cluster.metadata.namespace
     return [*(f"{name}.{namespace}.svc" for name in _services(cluster)), pod_hosts(cluster)]
 

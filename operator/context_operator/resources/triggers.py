@@ -14,11 +14,11 @@ EARLIER_VALUES_MAX = 100
 
 
 def record_request(recorded: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
-    """Check whether the user has requested an action by giving the cluster's annotation `name`,
-    such as `restartedAt`, a new `value`. Returns the annotations that mark the value as handled, or
-    {} if it is None or was handled before.
+    """Detect a new one-time request, such as a restart, which a user makes by setting the
+    annotation `name` to a new `value`.
 
-    `recorded` holds the annotations that earlier calls returned.
+    If the request is new, returns annotations that mark it as handled. The caller stores them and
+    passes them back as `recorded` next time. Otherwise returns {}.
     """
     handled = recorded.get(names.EARLIER_REQUESTS, "").split()
     if name in recorded:
