@@ -1,12 +1,12 @@
-"""Client of Context Store: whole conversations, and windows that fit the model.
+"""The Python client for Context Store. It stores chats, and reads windows that fit the model.
 
-store = contextstore.Store()
-chat = store.context("chat-42", model="gpt-5.2")
-chat.append({"role": "user", "content": "Where is my order?"})
-answer = openai.chat.completions.create(model="gpt-5.2", **chat.window("openai").request)
-chat.append(answer)
+    store = contextstore.Store()
+    chat = store.context("chat-42", model="gpt-5.2")
+    chat.append({"role": "user", "content": "Where is my order?"})
+    answer = openai.chat.completions.create(model="gpt-5.2", **chat.window("openai").request)
+    chat.append(answer)
 
-`AsyncStore` has the same calls for programs with an event loop.
+`AsyncStore` has the same methods for programs that use asyncio.
 """
 
 from contextstore.async_store import AsyncContext, AsyncStore, AsyncTurn

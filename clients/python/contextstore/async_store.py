@@ -79,23 +79,23 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PAGE = 500
-"""Number of messages that `history` reads at once."""
+"""The number of messages to fetch per request when iterating over a chat's history."""
 
 
 @checked_methods
 class AsyncStore:
-    """A connection to Context Store.
+    """A client for a Context Store node or cluster.
 
         async with AsyncStore("http://127.0.0.1:4000") as store:
             chat = store.context("chat-42", model="gpt-5.2")
             await chat.append({"role": "user", "content": "Where is my order?"})
 
-    A call that fails or finds a busy node is retried, also on the other nodes. Every write has an
-    idempotency key, so it takes effect once. Any call may raise `Unavailable`, `AccessDenied`,
-    `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
-    other errors. An unknown option is a `TypeError`, and nothing is sent.
+    If a node is busy or unreachable, the request is retried, on another node if possible. Writes
+    carry an idempotency key, so a retry never takes effect twice.
 
-    The requests are those of the HTTP API, `docs/api/`. Paths begin with `/v1`.
+    Any method may raise `Unavailable`, `AccessDenied`, `InvalidRequest` or `ServerError`, and any
+    write may raise `StorageLimitExceeded`. An unknown option raises `TypeError` before anything is
+    sent. Each method documents its other errors, and its route below `/v1` (see `docs/api/`).
     """
 
     def __init__(
@@ -294,16 +294,16 @@ class AsyncStore:
         )
 
     async def profile(self, user: Mapping[str, Any]) -> Sequence[ProfileEntry]:
-        """Return the facts remembered about a user, oldest first (`GET /profile`). If the policy
-        sets `recall.scope`, the model sees these facts at the start of each of the user's new
-        chats.
+        """Return the facts remembered about a user, oldest first (`GET /profile`).
 
             for entry in await store.profile({"user": "42"}):
                 print(entry.id, entry.text)
 
+        The model can be shown these facts at the start of each of the user's new chats. To enable
+        that, set the policy option `recall.scope` to the metadata field that identifies users.
+
         Args:
-            user: The metadata field that identifies the user, with its value. It must be the field
-                that `recall.scope` names.
+            user: That metadata field with this user's value, such as `{"user": "42"}`.
         """
         return await self._run(self._profile(user).entries())
 
@@ -324,12 +324,14 @@ class AsyncStore:
         return await self._run(self._profile(user).remember(text, replaces))
 
     async def forget(self, user: Mapping[str, Any], id: int) -> None:
-        """Erase a remembered fact about a user (`DELETE /profile/{id}`). So that the fact does not
-        return, the user's other chats can no longer quote the chats that it came from, up to the
-        end of the turn in which it was saved.
+        """Erase a remembered fact about a user (`DELETE /profile/{id}`).
+
+        The model could learn the fact again if the chat that it came from were quoted in the user's
+        other chats. So such quotes are blocked too, for all messages up to the end of the answer
+        that saved the fact.
 
         Raises:
-            NotFound: The profile has no such entry.
+            NotFound: The user has no fact with this `id`.
         """
         await self._run(self._profile(user).forget(id))
 
@@ -360,11 +362,11 @@ class AsyncStore:
     async def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Iterate over a user's contexts, each with all its `messages` (`GET /export`). Select the
-        contexts by an id `prefix`, by `metadata`, or by both.
+        """Export a user's data: iterate over contexts, each with all its `messages` (`GET
+        /export`). Select the contexts by an id `prefix`, by `metadata`, or by both.
 
-        Saved as JSON Lines, the result is valid input for `contextstore import`. For that reason
-        the ids include the tenant's prefix, if the client has one.
+        Saved as JSON Lines, the result is valid input for `contextstore import`. Unlike other
+        methods, this one therefore returns full ids, including a tenant's prefix such as `acme:`.
 
         Raises:
             ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
@@ -398,8 +400,8 @@ class AsyncStore:
         """Iterate over the audit trail of erasures and administrative calls, newest first (`GET
         /audit`).
 
-        An admin key sees all events, and a tenant's key sees those that its tenant's keys caused.
-        Each argument filters the events; `since` is a time in RFC 3339.
+        An admin API key sees all events. A tenant's API key sees only the events caused by that
+        tenant. The arguments are optional filters, and `since` is an RFC 3339 timestamp.
         """
         query = {"action": action, "key_name": key_name, "request_id": request_id, "since": since}
         query["context_id"] = context_id and self._shared.prefix + context_id
@@ -531,14 +533,14 @@ class AsyncStore:
 
 @checked_methods
 class AsyncContext:
-    """One conversation, made by `AsyncStore.context`.
+    """A handle for reading and writing one conversation. Get one from `AsyncStore.context`.
 
         window = await chat.step("openai", {"role": "user", "content": "Where is my order?"})
         answer = await openai.chat.completions.create(model="gpt-5.2", **window.request)
         await chat.append(answer, window=window)
 
-    A seq is the position of a message in the history, from 1. A version counts the changes of the
-    window. Writes to a deleted context raise `Deleted`.
+    Messages are numbered from 1 by their seq. The window has a version number, which increases
+    whenever the window changes. Writing to a deleted context raises `Deleted`.
     """
 
     def __init__(self, store: AsyncStore, id: str, settings: Mapping[str, Any]) -> None:
@@ -566,33 +568,34 @@ class AsyncContext:
         recall: bool | None = None,
         create: bool | None = None,
     ) -> Appended:
-        """Append messages, all or none (`POST /contexts/{id}/messages`).
+        """Append messages to the chat in one atomic write (`POST /contexts/{id}/messages`).
 
             await chat.append({"id": "m-7", "role": "user", "content": "And the bill?"})
 
         Args:
-            messages: As an SDK has them: its objects, dictionaries, lists, or a whole response. A
-                message with an `id` is never appended twice. The `usage` of a response is kept.
+            messages: SDK objects, dictionaries, lists of them, or a model's whole response, whose
+                token usage is then stored too. A message with an `id` is never appended twice.
             window: The window that the model answered. Pass it with Claude's answers, whose
                 thinking blocks are valid only for the prompt that produced them.
-            format: The format of the messages, as in `window`. By default it is detected.
-            if_version: The version that the window must have.
-            if_seq: The last seq that the context must have; 0 for an empty one.
+            format: The format of the messages, such as `openai`. By default it is detected.
+            if_version: Append only if the window still has this version number.
+            if_seq: Append only if this is the context's last seq. Use 0 for an empty context.
             key: An idempotency key. Calls with the same key take effect once.
-            parent: The seq or id of the message to continue from, or 0 for the beginning. Any
-                messages after it stay on another branch. The default is the end of the chat.
+            parent: The seq or id of an earlier message to continue from, or 0 to start over. The
+                messages that followed it stay in the history, as a separate branch of the chat.
             replaces: The seq or id of a message to replace, such as a question that the user has
-                edited. The old message stays in the history, on another branch.
-            recall: Whether to quote old messages that are relevant to this question in the window.
+                edited. The old message stays in the history, on a separate branch.
+            recall: Whether the window should quote old messages that are relevant to this question.
                 By default the policy decides.
-            create: Whether to create the context if it is missing. By default anything but a
-                model's answer does, so that a late answer cannot bring back an erased chat.
+            create: Whether to create the context if it is missing. By default it is created, except
+                for a model's answer, so that a late answer cannot bring back an erased chat.
 
         Raises:
-            NotFound: The messages are an answer, and their context was purged.
-            NotFound: There is no message `parent` or `replaces`.
-            Conflict: A condition fails, or an id or the key was used for other content.
-            TooLarge: A message or the batch exceeds a limit of the server.
+            NotFound: The messages are a model's answer, and the context has been erased.
+            NotFound: The message named by `parent` or `replaces` does not exist.
+            Conflict: `if_version` or `if_seq` does not match, or a message id or `key` was already
+                used for different content.
+            TooLarge: A message or the whole request exceeds the server's size limit.
             TypeError: An argument is not a message.
         """
         return await self._store._run(
@@ -722,12 +725,12 @@ class AsyncContext:
 
             window = await chat.step("openai", answer, *results, window=window)
 
-        The result of the append is the window's `appended`. `format`, `model`, `model_family`,
-        `budget`, `explain`, `segments` and `cache_marks` are as in `window`. The other arguments
-        and errors are those of `append`, whose `format` is `message_format` here.
+        This combines the methods `append` and `window`, which document the arguments and errors.
+        `format` is the format of the returned window, and `message_format` is that of `messages`.
+        The result of the append is available as `window.appended`.
 
         Raises:
-            WindowNotRead: The messages are appended, but there is no window.
+            WindowNotRead: The messages were stored, but reading the window failed.
         """
         read = WindowRead(format, model, model_family, budget, segments, cache_marks)
         return await self._store._run(
@@ -867,15 +870,14 @@ class AsyncContext:
             messages = [each async for each in chat.history("openai")]
 
         Args:
-            format: As in `window`. With `parts` a message has `seq`, `role`, `parts` and
-                `metadata`.
-            newest_first: Begin at the end.
+            format: An SDK's format, such as `openai`. The default is the store's native format, in
+                which a message has `seq`, `role`, `parts` (its content) and `metadata`.
+            newest_first: Iterate backwards from the newest message.
             branch: `active` gives the chat as the user sees it now. `visible` also leaves out the
                 messages hidden from the model. `all` includes the old versions of edited messages,
-                in order of seq; in the format `parts`, `parent` then shows where a branch
-                continues.
-            media: `inline` gives files as they were sent. `reference` gives their paths instead,
-                which `file` reads and `append` accepts.
+                in order of seq. In the native format, `parent` then says what a message follows.
+            media: `inline` includes the contents of attached files. `reference` gives their URL
+                paths instead, which you can pass to the methods `file` and `append`.
         """
         before, after = None, None if newest_first else 0
         while True:
@@ -945,19 +947,21 @@ class AsyncContext:
     async def run_history_tool(
         self, name: str, input: Any, *, chars_max: int = history_tools.READ_CHARS
     ) -> str:
-        """Run a model's call of a search or memory tool from `history_tools`, and return the text
-        to send back to the model. If the call is invalid or the store is unavailable, the text
-        tells the model what to do.
-
-        The tools do not see hidden messages or the old versions of edited ones. They see the user's
-        other chats only if the policy sets `recall.scope`.
+        """Execute a model's call to one of the tools that let it search the chat and remember
+        facts. Returns the text to send back to the model.
 
             content = await chat.run_history_tool(call["name"], call["input"])
 
+        Get the tools' definitions from `history_tools()`. If the call is invalid or the store is
+        unavailable, the returned text tells the model what to do.
+
+        The tools do not see hidden messages or the old versions of edited ones. They see the user's
+        other chats only if the policy option `recall.scope` is set.
+
         Args:
             name: `search_history`, `read_message`, `remember` or `forget`.
-            input: The arguments, as a mapping or as its JSON.
-            chars_max: The most characters of a message in one result.
+            input: The call's arguments, as a mapping or a JSON string.
+            chars_max: The maximum number of characters to return from one message.
         """
         common = self._store._shared
         search = partial(searches.in_context, common.exchange, common.prefix, self._calls.path)
@@ -1190,8 +1194,8 @@ class AsyncContext:
     async def patch_message_metadata(
         self, message: int | str, patch: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Change the metadata of a message (`PATCH /contexts/{id}/messages/{seq}/metadata`), and
-        return all of it. The window stays as it is.
+        """Update a message's metadata, and return the resulting metadata (`PATCH
+        /contexts/{id}/messages/{seq}/metadata`). This does not change the window.
 
             await chat.patch_message_metadata(2, {"rating": "down"})
 
@@ -1206,10 +1210,11 @@ class AsyncContext:
         return await self._store._run(self._calls.patch_message_metadata(message, patch))
 
     async def file(self, reference: str) -> File:
-        """Download a file of a message (`GET /contexts/{id}/files/{sha256}`).
+        """Download a file that is attached to a message (`GET /contexts/{id}/files/{sha256}`).
 
         Args:
-            reference: Its SHA-256 in hex, or the path in a page with `media="reference"`.
+            reference: The file's SHA-256 in hex, or its URL path. To get such paths, read the
+                messages with `media="reference"`.
 
         Raises:
             NotFound: No message of this context has the file.
@@ -1217,8 +1222,8 @@ class AsyncContext:
         return await self._store._run(self._calls.file(reference))
 
     async def pin(self, seq: int) -> int:
-        """Keep the message `seq` in the window (`PUT /contexts/{id}/messages/{seq}/pin`). Returns
-        the new version.
+        """Pin a message, so that it stays in the window when older messages are dropped (`PUT
+        /contexts/{id}/messages/{seq}/pin`). Returns the window's new version number.
 
         Raises:
             NotFound: There is no such context or message.
@@ -1231,8 +1236,9 @@ class AsyncContext:
         return await self._store._run(self._calls.pin(seq, False))
 
     async def hide(self, message: int | str) -> int:
-        """Hide a message from the model, by its seq or id (`PUT
-        /contexts/{id}/messages/{seq}/hidden`). It stays in the history. Returns the new version.
+        """Hide a message from the model, but keep it in the history (`PUT
+        /contexts/{id}/messages/{seq}/hidden`). `message` is a seq or an id. Returns the window's
+        new version number.
 
         Raises:
             NotFound: There is no such context or message.
@@ -1240,17 +1246,19 @@ class AsyncContext:
         return await self._store._run(self._calls.hide(message, True))
 
     async def unhide(self, message: int | str) -> int:
-        """Undo `hide`, so that the model sees the message again. A message that `clear` has hidden
-        stays hidden until `unclear`. Returns the window's new version."""
+        """Undo `hide`, so that the model sees the message again. Returns the window's new version
+        number. For messages that were hidden in bulk by `clear`, use `unclear` instead."""
         return await self._store._run(self._calls.hide(message, False))
 
     async def clear(self, *, through: int | str | None = None) -> int:
-        """Hide all messages so far from the model, except the system messages at the beginning
-        (`PUT /contexts/{id}/cleared`). They stay in the history. Returns the new version.
+        """Give the model a fresh start by hiding the messages so far (`PUT
+        /contexts/{id}/cleared`). Returns the window's new version number.
+
+        The hidden messages stay in the history. System messages at the start of the chat are not
+        hidden.
 
         Args:
-            through: The seq or id of the last message to hide. It replaces the position of any
-                earlier `clear`.
+            through: The seq or id of the last message to hide. This overrides any earlier `clear`.
 
         Raises:
             NotFound: There is no such context or message.
@@ -1273,33 +1281,34 @@ class AsyncContext:
         return await self._store._run(self._calls.erase_message(message))
 
     async def delete(self, *, purge: bool = False) -> None:
-        """Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and
-        `restore` undoes this.
+        """Delete the context, if it exists (`DELETE /contexts/{id}`). By default this is a soft
+        delete: the context can still be read, and `restore` brings it back.
 
         Args:
-            purge: Erase it for good.
+            purge: Erase the context permanently instead.
         """
         await self._store._run(self._calls.delete(purge))
 
     async def restore(self) -> ContextInfo:
-        """Undo `delete` (`PUT /contexts/{id}`).
+        """Bring back a context that was soft-deleted with `delete` (`PUT /contexts/{id}`).
 
         Raises:
-            NotFound: The context was purged.
+            NotFound: The context was erased permanently.
         """
         return await self._store._run(self._calls.restore())
 
 
 @checked_methods
 class AsyncTurn:
-    """A question and its answer, made by `AsyncContext.turn`.
+    """The work of answering one question, which only one worker of your app does at a time. Get one
+    from `AsyncContext.turn`.
 
         async with await chat.turn(question) as turn:
             while turn.answer is None:
                 await turn.append(await ask_the_model(await chat.window("openai")))
 
-    If the block fails or is cancelled, the answer ends as `failed` or `stopped`, and another try of
-    the question can go on at once.
+    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled, it
+    is marked `stopped`. In both cases the question can be retried immediately.
     """
 
     def __init__(self, store: AsyncStore, calls: TurnCalls) -> None:
@@ -1348,14 +1357,14 @@ class AsyncTurn:
         await self._store._run(self._calls.write(text or "", window, finish_reason))
 
     async def append(self, *messages: Any, window: Window | None = None) -> None:
-        """Append what the model answered, or results of tools. The arguments are those of
-        `AsyncContext.append`.
+        """Store the model's output or tool results as part of the answer to this question. See
+        `AsyncContext.append` for the arguments.
 
         Raises:
-            TurnTaken: Another worker has continued the turn.
+            TurnTaken: Another worker of your app has taken over answering the question.
             Stopped: The answer was stopped, for example by the user.
             Conflict: An earlier attempt already stored these messages, and they were erased since.
-                Start a turn with `regenerate` to get a new answer.
+                Pass `regenerate` to `AsyncContext.turn` to get a new answer.
         """
         await self._store._run(self._calls.append(messages, window))
 
@@ -1396,8 +1405,9 @@ class AsyncTurn:
         budget: int | None = None,
         cache_marks: bool = True,
     ) -> Window:
-        """Append the model's output or tool results to this turn, and return the next window. See
-        `AsyncContext.step` for the arguments. It also raises the errors of `append`."""
+        """Store the model's output or tool results as part of the answer, and return the window for
+        the next model call. See `AsyncContext.step` for the arguments, and `append` for the
+        errors."""
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
         return await self._store._run(self._calls.step(messages, read, window))
 
@@ -1423,4 +1433,5 @@ class AsyncTurn:
                 raise
         finally:
             await self._leave(error)
+        # A stop is a normal way for an answer to end, so the app need not catch it.
         return isinstance(error, Stopped)

@@ -16,14 +16,14 @@ else:
 
 
 class OpenAIRequest(TypedDict):
-    """The format `openai`, for `chat.completions.create`."""
+    """A window as keyword arguments for OpenAI's `chat.completions.create`."""
 
     messages: list[Any]
     tools: NotRequired[list[Any]]
 
 
 class OpenAIResponsesRequest(TypedDict):
-    """The format `openai-responses`, for `responses.create`."""
+    """A window as keyword arguments for OpenAI's `responses.create`."""
 
     instructions: NotRequired[str]
     input: list[Any]
@@ -31,7 +31,7 @@ class OpenAIResponsesRequest(TypedDict):
 
 
 class AnthropicRequest(TypedDict):
-    """The format `anthropic`, for `messages.create`."""
+    """A window as keyword arguments for Anthropic's `messages.create`."""
 
     system: NotRequired[list[Any]]
     messages: list[Any]
@@ -39,7 +39,7 @@ class AnthropicRequest(TypedDict):
 
 
 class GeminiRequest(TypedDict):
-    """The format `gemini`, for `models.generate_content`."""
+    """A window as keyword arguments for Gemini's `models.generate_content`."""
 
     contents: list[Any]
     config: Any
@@ -48,7 +48,7 @@ class GeminiRequest(TypedDict):
 
 
 class BedrockRequest(TypedDict):
-    """The format `bedrock`, for `converse`."""
+    """A window as keyword arguments for Bedrock's `converse`."""
 
     system: list[Any]
     messages: list[Any]

@@ -26,8 +26,8 @@ class SkipPartsOption(TypedDict, total=False):
     window's old messages."""
 
     kinds: Required[list[str]]
-    """The types of content to remove from old messages, such as `reasoning`. Each entry matches all
-    part types that begin with it."""
+    """The types of content to remove from old messages, such as `reasoning`. Each entry is a
+    prefix, so `tool` matches both `tool_call` and `tool_result`."""
     keep_last: int
     """The number of newest messages from which no content is removed; by default 0."""
 
@@ -50,7 +50,8 @@ class ClearToolResultsOption(TypedDict, total=False):
     exclude_tools: list[str]
     """The names of the tools whose results are never replaced by a placeholder."""
     clear_at_least: int
-    """Clear results only if that frees at least this many tokens; by default 0."""
+    """Replace old tool results with placeholders only if that saves at least this many tokens. The
+    default is 0."""
 
 
 class StrategyConfig(TypedDict, total=False):
@@ -60,8 +61,8 @@ class StrategyConfig(TypedDict, total=False):
     """The number of messages at the start of the chat that always stay, not counting system
     messages; 0 (the default) to 100."""
     keep_question: bool
-    """What to shorten if the chat's protected first messages (`keep_first`) and a long new question
-    do not both fit. If true, the first messages are shortened before the question is."""
+    """Whether a long new question takes priority over the opening messages that `keep_first`
+    protects. If true and they do not all fit, the opening messages are shortened first."""
     identifiers: bool
     """Whether the window keeps a list of the ids, paths and similar values from removed
     messages."""
@@ -72,9 +73,11 @@ class StrategyConfig(TypedDict, total=False):
     """When the window is full, remove some kinds of content, such as reasoning, from old messages
     before dropping whole messages."""
     clear_media: bool | ClearMediaOption
-    """Replaces old images, files, audio and video with a note before whole turns are removed."""
+    """When the window is full, replace old images, files, audio and video with a short note before
+    dropping whole messages."""
     clear_tool_results: bool | ClearToolResultsOption
-    """Replaces old tool results with a placeholder before whole turns are removed."""
+    """When the window is full, replace old tool results with a placeholder before dropping whole
+    messages."""
 
 
 class AutoConfig(StrategyConfig, total=False):
@@ -83,9 +86,11 @@ class AutoConfig(StrategyConfig, total=False):
     default it also lists the ids and paths from dropped messages (`identifiers`)."""
 
     cache_lifetime_s: int
-    """The seconds after which the provider's prompt cache expires. After a longer pause in the
-    chat, the window is shrunk early, because there is no cache left to lose. This is off by
-    default; 300 suits a coding agent."""
+    """The lifetime of the provider's prompt cache, in seconds. If a chat pauses for longer, the
+    store shrinks its window early, because there is no cache left to invalidate.
+
+    This is off by default. 300 suits a coding agent.
+    """
     exclude_tools: list[str]
     """The names of tools whose results stay in the window when other old results are dropped, such
     as a tool that loads instructions."""
@@ -110,8 +115,8 @@ class SkipPartsConfig(StrategyConfig, total=False):
     from old messages. Give either `kinds` or its alias `skip_kinds`."""
 
     kinds: list[str] | None
-    """The types of content to remove from old messages, such as `reasoning`. Each entry matches all
-    part types that begin with it."""
+    """The types of content to remove from old messages, such as `reasoning`. Each entry is a
+    prefix, so `tool` matches both `tool_call` and `tool_result`."""
     skip_kinds: list[str] | None
     """Another name for `kinds`, the types of content to remove from old messages."""
     keep_last: int
@@ -131,8 +136,8 @@ class CompactorConfig(StrategyConfig, total=False):
     to shrink the window."""
 
     max_tokens: int
-    """Maximum size in tokens of the summary or the webhook's result, 16 to 100,000; by default
-    1,000."""
+    """The maximum size in tokens of the summary that replaces a window's old messages, whether a
+    model or a webhook writes it. From 16 to 100,000; the default is 1,000."""
     timeout_s: float
     """The seconds to wait for the summary model or the webhook, 0.1 to 3,600; by default 60."""
     runs_per_hour: int
@@ -151,8 +156,8 @@ class SummarizeConfig(CompactorConfig, total=False):
     api: Literal["openai", "anthropic"]
     """Which provider's API the summary model's endpoint speaks; by default `openai`."""
     key: str | None
-    """The name of the file with the model's API key, in the nodes' `compactor_keys_dir`. Never give
-    the key itself."""
+    """The name of the file that holds the summary model's API key, not the key itself. Nodes look
+    for the file in the folder given by their `compactor_keys_dir` setting."""
     prompt: str | None
     """Your own instructions for the model that writes the summaries, instead of the built-in
     prompt."""
@@ -165,7 +170,8 @@ class WebhookConfig(CompactorConfig, total=False):
     endpoint, and replaces them with the messages that it returns."""
 
     url: Required[str]
-    """The URL of the endpoint."""
+    """The URL of your webhook, which receives the window's oldest messages and returns their
+    replacement."""
     key: str | None
     """The name of the file with the secret that nodes use to sign their requests to your webhook.
     The file is in the nodes' `compactor_keys_dir`."""
@@ -176,16 +182,21 @@ class Recall(TypedDict, total=False):
     longer fit the window, and quotes the relevant ones just before the question."""
 
     when: Literal["asked", "auto", "always"]
-    """When to quote relevant old messages in the window: `always`, only for appends with
-    `recall=True` (`asked`), or when they match the question better than the window's own messages
-    do (`auto`, the default)."""
+    """When to quote old messages in the window because they are relevant to a new question.
+
+    - `auto` (the default): if they match the question better than the messages in the window do.
+    - `asked`: only if the question is appended with `recall=True`.
+    - `always`: for every question.
+    """
     tokens: int
     """Maximum tokens of old messages to quote for one question, 64 to 32,000. The default depends
     on the window's budget."""
     ratio: float
-    """With `when="auto"`, old messages are quoted only if the best one's search score for the
-    question exceeds the best score inside the window by this factor. The default is 1.5, or 1 for
-    budgets of 8,000 tokens and more."""
+    """How much better a dropped message must match a new question than anything in the window does,
+    before it is quoted. This is a ratio of search scores, and applies with `when="auto"`.
+
+    The default is 1.5, or 1 for budgets of 8,000 tokens and more.
+    """
     scope: str
     """The metadata field that identifies a chat's user, such as `user`. Setting it turns on memory
     across chats: windows start with the facts remembered about that user, and can quote the user's

@@ -161,13 +161,14 @@ def main(context: click.Context) -> None:
     stopped by Ctrl-C.
     """
     if context.invoked_subcommand == "gateway":
-        # The gateway imports nothing of the node. It gets the node's log format and its ways to
-        # save memory here.
+        # The gateway's package cannot import the node's. So the node's log format and memory tuning
+        # are set up for it here.
         from context_node.base.telemetry.logs import configure_logging
         from context_node.server.memory import tune_allocator
         from context_node.vocabularies import use_least_memory
 
-        # The gateway's memory limits the size of a request. The model may need the rest.
+        # The gateway's memory allowance limits the size of a request. It gets only a share of the
+        # machine, because a local model may need the rest.
         tune_allocator(limit_bytes := memory_limit(machine_share=0.25))
         use_least_memory()
         context.default_map = {"gateway": {"memory_mib": max(256, limit_bytes >> 20)}}

@@ -181,9 +181,9 @@ def list_command(as_json: bool, file: Path) -> None:
 @json_option("Print one JSON object per line.")
 @with_client
 async def usage(client: AsyncStore, as_json: bool) -> None:
-    """Show what the contexts of each key hold, and how often its limits refused a request.
+    """Show each API key's storage usage, and how many requests its limits have rejected.
 
-    Asks a running node. A key without the scope admin sees only itself.
+    This needs a running node. If your key lacks the scope admin, only its own usage is shown.
 
     Example:
 

@@ -28,7 +28,7 @@ IDS_SHOWN_MAX = 20
 
 @dataclass(slots=True)
 class Receipt:
-    """The combined result of all requests that one `erase` command sends."""
+    """A report of what `contextstore erase` has erased, or would erase in a dry run."""
 
     dry_run: bool
     complete: bool = False
@@ -60,10 +60,12 @@ def erase_command(
     as_json: bool,
     quiet: bool,
 ) -> None:
-    """Erase all contexts of a user for good, also deleted ones.
+    """Permanently erase all contexts of a user, including deleted ones that could still be
+    restored.
 
-    A context must match all options. The command shows what it has found, and asks before it
-    erases. After a failure, run it again. The key needs the scopes read and write.
+    Select them with --prefix, --where or both; a context must match every filter. The command lists
+    the matches and asks for confirmation. After a failure, run it again. The key needs the scopes
+    read and write.
 
     Examples:
 
@@ -158,9 +160,10 @@ def _show_ids(receipt: Receipt, *, err: bool) -> None:
 @node_options
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def erase_message_command(context_id: str, seq: int, url: str, key: str | None, yes: bool) -> None:
-    """Erase message SEQ of a context for good, also in summaries and the archive.
+    """Permanently erase message SEQ from a context, its summaries and the archive.
 
-    Forks keep their copies. The command lists them, so that you can erase the message there too.
+    Contexts that were forked from this one keep their own copies of the message. The command lists
+    those contexts, so that you can erase it there too.
 
     Examples:
 
@@ -203,8 +206,8 @@ def erase_message_command(context_id: str, seq: int, url: str, key: str | None, 
 async def audit_command(
     client: AsyncStore, limit: int, as_json: bool, **filters: str | None
 ) -> None:
-    """List erasures and administrative calls, the newest first. Needs a key with scope admin, or
-    one with a prefix for its own events.
+    """List erasures and administrative calls, newest first. An admin key sees all events, and a
+    tenant's key sees only that tenant's.
 
     Examples:
 

@@ -24,7 +24,8 @@ PAGE = 500
 FOLDED_CHARACTERS = 100
 """Length to which tool calls, tool results and reasoning are truncated without `--full`."""
 ID_CHARACTERS = 40
-"""Maximum width of the id column. A longer id overflows only its own row."""
+"""The maximum width of the id column in `contextstore list`. A longer id is printed in full,
+without widening the other rows."""
 COLOURS = {"user": "green", "assistant": "cyan", "system": "yellow", "developer": "yellow"}
 NOT_READ = "Only the archive has this message, and it cannot be read now."
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
@@ -68,7 +69,8 @@ TOO_LARGE = {
     "newest_unit": "the newest message",
     "question": "the last question",
 }
-"""Descriptions of the API's reasons why a window exceeds its token budget."""
+"""Readable text for each `over_budget_reason` code, with which the API says what made a window
+exceed its token budget."""
 SEEN = frozenset({"here", "shortened", "cleared", "partial"})
 
 
@@ -90,7 +92,8 @@ def last_option(least: int, help: str) -> Callable[[Callable[..., Any]], Callabl
 async def list_command(
     client: AsyncStore, prefix: str, metadata: dict[str, str], limit: int
 ) -> None:
-    """List contexts, by their last message. PREFIX is the beginning of their ids.
+    """List contexts, starting with the one that has the newest message. With PREFIX, list only
+    those whose ids begin with it.
 
     Examples:
 
@@ -132,8 +135,10 @@ async def search_command(
     limit: int,
     as_json: bool,
 ) -> None:
-    """Find messages by their words, the best first, also those that have left the window. A
-    message needs only one of the words. Without --in, a conversation has at most three results.
+    """Search the full history of conversations for messages that contain any of WORDS.
+
+    The best matches come first. At most three are shown per conversation, unless you search a
+    single one with --in.
 
     Examples:
 
@@ -176,7 +181,7 @@ async def search_command(
 async def show_command(
     client: AsyncStore, context_id: str, last: int, is_all: bool, through: int | None, full: bool
 ) -> None:
-    """Show the newest messages of a conversation, and its usage by model.
+    """Show the newest messages of a conversation, and its total token usage per model.
 
     Examples:
 
@@ -208,7 +213,8 @@ async def show_command(
 @last_option(0, "Number of earlier messages to begin with.")
 @unfolded
 async def tail_command(client: AsyncStore, context_id: str, last: int, full: bool) -> None:
-    """Follow a conversation live. It may begin later. Ctrl-C ends the command.
+    """Print a conversation's messages as they arrive, until Ctrl-C. If the conversation does not
+    exist yet, wait for it.
 
     Examples:
 
@@ -293,8 +299,11 @@ def context_lines(contexts: list[ContextInfo]) -> Iterator[str]:
 
 
 def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[int] = ()) -> str:
-    """Format a message for the terminal: a line with its role, seq and time, then its content. If
-    it was edited or regenerated, `siblings` has the seqs of all its versions."""
+    """Format a message for the terminal: a line with its role, seq and time, then its content.
+
+    `is_unfolded` shows tool calls, results and reasoning in full. If the message was edited or
+    regenerated, `siblings` has the seqs of all its versions.
+    """
     role = safe(message["role"])
     title = click.style(role, fg=COLOURS.get(role, "magenta"), bold=True)
     # Items that the store adds to a window, such as summaries, have no seq.
@@ -340,8 +349,8 @@ def _with_shares(text: str, shares: dict[str, int]) -> str:
 
 
 def _lines(passage: Passage, is_unfolded: bool) -> Iterator[str]:
-    """Format one part of a message. Text is shown in full, and other parts in one line unless
-    `is_unfolded`. `→` marks a tool call, and `←` a tool result."""
+    """Yield the terminal lines for one piece of a message, such as its text or a tool call.
+    Anything other than text is cut to one line, unless `is_unfolded` is set."""
     kind, text, tool, piece = passage
     members = {name: value for name, value in piece.part.items() if name != "type"}
 

@@ -1,4 +1,4 @@
-"""Sends the requests of a client with the app's session of aiohttp."""
+"""Lets the async client send its requests through aiohttp instead of httpx."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -14,13 +14,13 @@ from contextstore.core.exchange import PROBE_TIMEOUT_S, Probe, Response, Send
 from contextstore.core.options import Timeout
 
 WHOLE_BYTES_MAX = 1 << 20
-"""The largest body that is passed to aiohttp as bytes. A larger one is streamed, because aiohttp
-would warn about it."""
+"""Request bodies above this size are wrapped in a stream, because aiohttp warns when it is given a
+large body as plain bytes."""
 
 
 class _NoResponse(Exception):
-    """A request got no complete response. This wraps aiohttp's errors and `OSError`, so that they
-    are not confused with the same errors from the app's code that reads a stream."""
+    """A network error or timeout from aiohttp. It has its own type so that the client does not
+    mistake an `OSError` in the app's code for a lost connection."""
 
 
 class AiohttpTransport:

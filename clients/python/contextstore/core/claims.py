@@ -1,10 +1,11 @@
-"""A fallback lock that keeps two workers of an app from answering the same question. It is for
-clusters that lack the server's own locks (leases), because they run 0.2 or have not finished
-upgrading.
+"""A fallback lock that keeps two workers of an app from answering the same question.
 
-The server accepts each idempotency key for only one request. So a worker takes the lock by being
-the first to send an empty write with an agreed key, and releases it by using a second key. Remove
+Servers normally provide such a lock, but not if they run 0.2 or are still upgrading from it. Remove
 this module when 0.2 is no longer supported.
+
+The fallback relies on the server accepting each idempotency key for only one request. All workers
+send a no-op write with the same key, and the one whose write is accepted holds the lock. The holder
+later signals its release by using a second agreed key.
 """
 
 from itertools import count
@@ -14,14 +15,13 @@ from contextstore.core.errors import Conflict
 from contextstore.core.exchange import Steps
 
 TIMEOUT_S = 120.0
-"""The seconds to wait for another worker that has locked a question, before assuming that it has
-died. The wait is repeated for each worker that took the lock and never released it."""
+"""How long to wait for another worker of the app to release its lock on a question, before assuming
+that the worker has died."""
 
 
 class Claim:
-    """A lock that lets only one worker answer a question, emulated with idempotency keys for
-    servers that have no such locks. `lease_id` identifies the question and the worker, as
-    `TURN:WORKER`."""
+    """A lock that lets only one worker of an app answer a question. It is a fallback for old
+    servers without built-in locks. `lease_id` has the form `QUESTION:WORKER`."""
 
     def __init__(self, context: ContextCalls, lease_id: str) -> None:
         self._context, self._lease_id = context, lease_id
@@ -40,6 +40,7 @@ class Claim:
                 self._key = key
                 return True
             if not (yield from self._is_used(f"{key}-left")):
+                # Each earlier holder that never released the lock gets a full timeout.
                 waited_s -= TIMEOUT_S
                 if waited_s < 0:
                     break

@@ -42,13 +42,13 @@ MessageName = int | str
 """The seq or the id of a message."""
 
 INLINE_BYTES_MAX = 2048
-"""A context's settings, such as its system prompt, are sent with each append and window read if
-they fit in this size. Larger settings, and any with tools, are replaced by their hash unless the
-node asks for them."""
+"""The size above which the client sends a hash of a context's settings instead of the settings
+themselves. This avoids resending a long system prompt with every request."""
 
 
 class WindowRead(NamedTuple):
-    """The options of a window read, named as in the HTTP API."""
+    """The options for fetching a window, such as its format and model. The field names match the
+    HTTP API."""
 
     format: str
     model: str | None
@@ -108,8 +108,8 @@ def build_settings(
 
 
 def warn_if_shadowed(method: str, path: str) -> None:
-    """Warn if a request has stored a policy under the name of a built-in strategy, because
-    `policy="NAME"` would select the strategy."""
+    """Log a warning if this request stores a policy under a built-in name, such as `last_n`.
+    Passing `policy="last_n"` would then select the built-in policy, not the stored one."""
     folder, _, name = path.partition("?")[0].rpartition("/")
     if method.upper() == "PUT" and folder == "/v1/policies" and name in SIMPLE_STRATEGIES:
         logger.warning(
@@ -151,8 +151,10 @@ class ContextCalls:
         self._id = context_id
         self._windows = windows
         self._has_read = False
-        """Whether this object has returned a window. If so, a later append may be the model's
-        answer, which must not recreate a chat that was erased in the meantime."""
+        """Whether the app has fetched a window through this object, and so may be calling a model.
+
+        If the chat is erased during that call, appending the model's answer must not recreate it.
+        """
         self._use(settings)
 
     def _use(self, settings: Mapping[str, Any]) -> None:
@@ -221,6 +223,7 @@ class ContextCalls:
         }
         # An answer must not bring back a context that was purged while the model wrote it.
         may_create = window is None if create is None else create
+        # The messages may be a model's answer. The node can tell, so leave the decision to it.
         is_in_doubt = may_create and not create and (self._has_read or "usage" in found[-1])
         query = {
             "create": "true" if may_create else None,
@@ -240,16 +243,14 @@ class ContextCalls:
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
     ) -> Steps[Response]:
-        """Call `send` with `body` plus the context's settings, such as its model and tools.
-
-        For large settings, a hash is tried first, and the full settings follow only if the node
-        does not recognize it. Empty settings are left out, unless `is_needed`.
-        """
+        """Send a request with the context's settings, such as its model and tools, added to `body`.
+        With `is_needed`, the settings are included even if they are empty."""
         settings, name = dict(self.settings), _given({"settings_hash": self._hash})
         # Sending empty settings selects the context's stored ones, which a read of the window needs
         # if another client has used different settings.
         if not (settings or is_needed):
             return (yield from send(body=body))
+        # For large settings, try their hash first. A node that does not know it asks for them.
         if name:
             try:
                 return (yield from send(body={**body, **name}))
@@ -412,7 +413,8 @@ class ContextCalls:
         return parse_response(PolicyPreview, response.json())
 
     def message(self, message: MessageName, media: str = "inline") -> Steps[JsonObject]:
-        """Read one message of any branch, by seq or id. Raises `NotFound`."""
+        """Fetch one message by its seq or id, even if an edit has since replaced it. Raises
+        `NotFound` if it does not exist."""
         if isinstance(message, str):
             return dict((yield from self.get(_message_path(message), {"media": media})).json())
         page = yield from self.page(None, max(message, 1) - 1, 1, "parts", "all", media)
@@ -456,6 +458,7 @@ class ContextCalls:
         forks = [
             id.removeprefix(self._prefix) for id in body["forks"] if id.startswith(self._prefix)
         ]
+        # Forks outside this client's prefix were left out, because it cannot address them.
         is_complete = body["forks_complete"] and len(forks) == len(body["forks"])
         derived = tuple(body.get("also_erased", ()))
         return Erased(body["seq"], body["version"], forks, is_complete, derived)
@@ -503,7 +506,7 @@ def warn_once(text: str) -> None:
 
 
 def _message_path(message: int | str) -> str:
-    """Return the path of a message in its context, by seq or by id."""
+    """Return a message's URL path relative to its context, given the message's seq or id."""
     if isinstance(message, str):
         return "/messages/by-id/" + quote(message, safe="").replace(".", "%2E")
     return f"/messages/{message}"

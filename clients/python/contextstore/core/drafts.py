@@ -1,7 +1,8 @@
-"""Saves an answer while the model streams it, and sends it to live readers, both in the background.
+"""Saves an answer in the background while the model streams it.
 
-The unfinished answer, called a draft, is saved about every two seconds. While it has live readers,
-the text between saves is sent to the node as lines of one long request.
+The unfinished answer, called a draft, is saved about every two seconds. That is too slow for
+someone who is watching it, say in a second tab. For such readers, new text is also streamed to the
+node in one long request, and the node forwards it.
 """
 
 import threading
@@ -18,18 +19,18 @@ from contextstore.core.responses import Window
 
 SAVE_INTERVAL_S = 2.0
 SAVED_CHARS_PER_S = 20_000
-"""Maximum characters per second spent on saving an answer while it streams. Each save resends the
-whole text, so an answer of 100,000 characters is saved only every five seconds."""
+"""Limits how often a long answer is saved while it streams, because each save resends the whole
+text. At this rate, an answer of 100,000 characters is saved every five seconds."""
 PIECE_INTERVAL_S = 0.08
 PIECE_CHARS_MAX = 8192
 UPLOAD_IDLE_S = 5.0
-"""The seconds without new text from the model after which the client ends the long request that
-forwards an answer to its readers. More text starts a new request."""
+"""The idle timeout of the request that streams a model's answer to the node. If the model pauses
+for this long, the request is closed, and later text opens a new one."""
 
 
 class Draft:
-    """An answer that the model is still streaming, saved periodically as one message with
-    `metadata`."""
+    """An answer that the model is still streaming. The text so far is saved periodically, always to
+    the same message."""
 
     def __init__(
         self,
@@ -41,7 +42,7 @@ class Draft:
         self.id = f"answer-{new_key()}"
         self.text = ""
         self.window: Window | None = None
-        """The window that the model is answering."""
+        """The window that was sent to the model to produce this answer."""
         self.ending: Ending | None = None
         """How the streamed answer ended, such as `stopped` or `abandoned`. None while it can still
         grow."""
@@ -55,8 +56,8 @@ class Draft:
         self._error: ContextStoreError | None = None
         self._is_closed = self._is_saving = self._is_showing = False
         self._needs_check = False
-        """Whether to read the saved answer again to learn why it ended. This is set when the node
-        stops reporting it as in progress, for example after the user pressed stop."""
+        """Whether the answer seems to have been ended from outside, for example by the user's stop
+        button. If so, the stored message must be fetched to find out what happened."""
         self._saver, self._sender, self._saved = new_signal(), new_signal(), new_signal()
         self._stopping = threading.Lock()
         """A lock that keeps new text from being added while the answer is being stopped, so that
@@ -88,23 +89,23 @@ class Draft:
         self._sender.set()
 
     def settle(self) -> Steps[None]:
-        """Stop saving the partial answer, and wait for any save in progress, so that it cannot
-        reach the node after the final answer."""
+        """Stop the background saving of a partial answer, and wait for any save in progress. Call
+        this before storing the final answer, so that no partial save arrives after it."""
         self.close()
         while self._is_saving:
             yield Wait(self._saved)
 
     def seal(self, ending: Ending) -> Steps[None]:
-        """Store the text as an interrupted answer that can no longer grow. Raises `Conflict` if the
-        answer has already ended."""
+        """Save the text of an interrupted answer for the last time, with `ending` as the reason,
+        such as `stopped`. Raises `Conflict` if the stored answer has already ended."""
         with self._stopping:
             text = self.text
         yield from self._save(text, {ENDING: ending})
         self.ending = ending
 
     def check(self) -> Steps[None]:
-        """Read the stored message, and set `ending` if the node or another client has ended the
-        answer. Raises `Conflict` if it was erased."""
+        """Ask the node whether this answer was ended from outside, for example by a stop button,
+        and set `self.ending` if so. Raises `Conflict` if the answer was erased."""
         stored = yield from self._context.message(self.seq or self.id, "reference")
         if stored.get("erased"):
             raise Conflict("This answer was erased. Use regenerate for another.")
@@ -133,8 +134,7 @@ class Draft:
             self.close()
 
     def _work(self) -> Steps[None]:
-        """Take the next step in saving a streaming answer: handle a stop or a new reader, save new
-        text if a save is due, or wait."""
+        """Run one iteration of the background loop that saves an answer while it streams."""
         lease, wait_s = self._lease, self._save_at - self._clock()
         if self._needs_check:
             self._needs_check = False
@@ -204,9 +204,11 @@ class Draft:
         return is_new and self._lease.is_followed
 
     def _next_piece(self) -> Steps[bytes]:
-        """Wait for new text from the model, and return all unsaved text as one JSON line for the
-        node to forward to readers. Returns empty bytes once the answer is closed or idle, which
-        ends the upload."""
+        """Return the next chunk of the request body that streams an answer to the node, waiting for
+        the model if necessary.
+
+        A chunk is one JSON line with the text since the last save. Empty bytes end the request.
+        """
         idle_at = self._clock() + UPLOAD_IDLE_S
         while not (self._is_closed or self._has_piece()) and self._clock() < idle_at:
             yield Wait(self._sender, idle_at - self._clock())

@@ -1,4 +1,5 @@
-"""Tells how a model's answer has ended, from the response of any SDK."""
+"""Determines from any SDK's response whether a model's answer is complete, was cut off or
+failed."""
 
 from collections.abc import Mapping
 from typing import Any, Literal
@@ -38,7 +39,8 @@ def reason_in(response: Any) -> object:
 
 
 def is_final(message: Mapping[str, Any]) -> bool:
-    """Whether a message is from the model, and ends with something other than a tool's call."""
+    """Whether a message is a model's final answer: a finished assistant message that does not ask
+    for a tool call."""
     if message.get("type") == "ai":  # LangChain
         message = {**message.get("data", message), "role": "assistant"}
     if message.get("role") not in ("assistant", "model") or message.get("open"):

@@ -1,4 +1,4 @@
-"""The errors of the client. Each says what to do about it."""
+"""The exceptions that the client raises, and how HTTP error responses map to them."""
 
 import json
 from collections.abc import Mapping
@@ -8,9 +8,16 @@ from contextstore.core.responses import Appended
 
 
 class ContextStoreError(Exception):
-    """The base class of the client's errors. `code`, `status` and `details` come from the response,
-    if there was one. `request_id` identifies the request in the node's log. `server_message` is the
-    node's own text, and `message` may have more specific advice."""
+    """The base class of the client's errors.
+
+    Attributes:
+        message: What went wrong, often with advice on how to fix it.
+        code: The API's error code, such as `context_not_found`.
+        status: The HTTP status, or 0 if there was no response.
+        details: Further fields from the error response.
+        request_id: The id under which the request appears in the node's log.
+        server_message: The node's original error text.
+    """
 
     def __init__(
         self,
@@ -91,8 +98,11 @@ class RateLimited(Unavailable):
 
 
 class StorageLimitExceeded(ContextStoreError):
-    """The write does not fit into the storage limit of the API key, so it is not retried. Purge
-    contexts: `delete(purge=True)`. `details` has `storage_bytes` and `used_bytes`."""
+    """The write would exceed the API key's storage limit, and is not retried.
+
+    Free some space with `delete(purge=True)`. In `details`, `storage_bytes` is the limit and
+    `used_bytes` is the current usage.
+    """
 
 
 class WindowNotRead(ContextStoreError):
@@ -135,13 +145,13 @@ _ADVICE = {
     "append(…, create=True). An answer does not bring back a chat that was erased.",
     "context_tombstoned": "The context was deleted and takes no writes. restore() brings it back.",
 }
-"""Error messages that replace the server's, by error code. They name this client's methods instead
-of HTTP requests."""
+"""Error messages to show instead of the server's, by error code. The server's advice refers to the
+HTTP API, whereas these refer to the Python client."""
 
 
 def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
-    """Convert an error response to an exception. A proxy's error page gives one without a code or
-    details."""
+    """Convert an HTTP error response to the matching exception. This also handles responses that do
+    not come from a node, such as a proxy's error page."""
     try:
         problem = json.loads(body)
         code, message = str(problem["error"]), str(problem["message"])

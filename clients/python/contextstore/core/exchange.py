@@ -31,8 +31,9 @@ UNREACHABLE_S = 60.0
 available."""
 PROBE_TIMEOUT_S = 2.0
 PROBES_FAILED_MAX = 2
-"""The client probes each node's advertised URL before using it. If none has ever been reachable, it
-abandons a round of probes after this many failures."""
+"""How many nodes may fail a reachability check before the client skips checking the rest. This
+applies only while no node has been reached directly, as when the client is outside the cluster's
+network."""
 
 T = TypeVar("T")
 
@@ -53,7 +54,8 @@ class Request:
 
 @dataclass(frozen=True)
 class Send:
-    """An instruction to send an HTTP request. Its outcome is a `Response` or `Lost`."""
+    """An instruction for the client's I/O layer: send this HTTP request. The result is a
+    `Response`, or `Lost` after a network error."""
 
     method: str
     url: str
@@ -63,15 +65,15 @@ class Send:
 
 @dataclass(frozen=True)
 class Probe:
-    """An instruction to send a GET that checks which node is at a URL. It has no credentials,
-    because the host is not verified yet. Its outcome is a `Response` without a body, or `Lost`."""
+    """An instruction for the client's I/O layer: send a GET to find out which node is at `url`. No
+    credentials are sent, because the host is not trusted yet."""
 
     url: str
 
 
 @dataclass(frozen=True)
 class Spawn:
-    """An instruction to run `steps`, a generator of further instructions, in a background task or
+    """An instruction for the client's I/O layer: run the generator `steps` in a background task or
     thread."""
 
     steps: "Steps[None]"
@@ -79,21 +81,21 @@ class Spawn:
 
 @dataclass(frozen=True)
 class Pause:
-    """An instruction to sleep."""
+    """An instruction for the client's I/O layer: sleep for `seconds`."""
 
     seconds: float
 
 
 class Signal(Protocol):
-    """An `Event` of asyncio or of threading, for which one task or thread waits."""
+    """An `asyncio.Event` or a `threading.Event`, used to wake one waiting task or thread."""
 
     def set(self) -> None: ...
 
 
 @dataclass(frozen=True)
 class Wait:
-    """An instruction to wait until `signal` is set or `seconds` have passed, and then to clear the
-    signal."""
+    """An instruction for the client's I/O layer: wait until the event `signal` is set or `seconds`
+    have passed, and then clear the event."""
 
     signal: Signal
     seconds: float | None = None
@@ -101,8 +103,8 @@ class Wait:
 
 @dataclass(frozen=True)
 class Upload:
-    """An instruction to send a POST with a streamed body. `next_chunk` supplies the body until it
-    returns empty bytes. The outcome is a `Response` or `Lost`."""
+    """An instruction for the client's I/O layer: send a POST with a streamed body. `next_chunk`
+    supplies the body, and returns empty bytes at its end."""
 
     url: str
     headers: Mapping[str, str]
@@ -145,7 +147,7 @@ class Nodes:
     urls: Sequence[str]
     clock: Callable[[], float] = time.monotonic
     jitter: Callable[[], float] = random.random
-    """Returns random numbers in [0, 1)."""
+    """The source of random numbers in [0, 1) that spread out retry delays."""
     _current: int = 0
     _busy_until: dict[int, float] = field(default_factory=dict)
     _unreachable_until: dict[int, float] = field(default_factory=dict)
@@ -169,14 +171,15 @@ class Nodes:
 
     @property
     def is_unreachable(self) -> bool:
-        """Whether the configured URL that is next in line has failed in the last `UNREACHABLE_S`
-        seconds."""
+        """Whether the node URL that would be tried next has recently failed to respond."""
         return self._unreachable_until.get(self._current, 0.0) > self.clock()
 
     def leave(self, node: int, busy_s: float) -> None:
-        """Record that a request to the URL with index `node` has failed, and move on to the next
-        URL. `busy_s` is the response's `Retry-After` in seconds. If it is 0, the node counts as
-        unreachable."""
+        """Record that a request to `urls[node]` has failed, and switch to the next URL.
+
+        `busy_s` is the response's `Retry-After` in seconds. Pass 0 if there was none, which marks
+        the node as unreachable rather than busy.
+        """
         self._busy_until[node] = self.clock() + busy_s
         self._unreachable_until[node] = 0.0 if busy_s else self.clock() + UNREACHABLE_S
         if self._current == node:
@@ -255,9 +258,10 @@ class Exchange:
         return self._map.any_node() if self.nodes.is_unreachable else None
 
     def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
-        """Return whether to resend a request to the app's configured URL, after trying a node that
-        the client discovered itself. That is needed if the node was unreachable, was not the
-        expected node, rejected the API key, or was unavailable as leader."""
+        """Return whether a request that was sent straight to `node` must be resent through the URL
+        that the app configured, such as a load balancer's. `outcome` is the result of the direct
+        attempt."""
+        # The node is unreachable, or its URL now belongs to another host.
         if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
             return True
         if outcome.status == 401:  # A proxy at the given URL may add the key.
@@ -307,9 +311,12 @@ class RetryBudget:
         return self.after(node, outcome)
 
     def after(self, node: int | None, outcome: Response | Lost) -> float:
-        """Record a failed request, and return the seconds to wait before the next attempt. Raises
-        `Unavailable` if the time for retries is over. `node` is the index of the configured URL
-        that failed, or None if the request went to a node that the client discovered itself."""
+        """Record a failed request, and return the seconds to wait before retrying. Raises
+        `Unavailable` once the retry deadline is reached.
+
+        `node` is the index of the failed URL among the configured ones, or None if it is not one of
+        them.
+        """
         now = self._nodes.clock()
         if self._until is None:
             self._until = now + self._retry_s

@@ -1,4 +1,5 @@
-"""A live stream of messages over Server-Sent Events, without I/O."""
+"""Parses a chat's live stream of server-sent events, and tracks where to resume after a reconnect.
+The caller does the I/O."""
 
 import json
 from collections.abc import Callable, Iterable, Iterator
@@ -11,8 +12,8 @@ from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Se
 from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
-"""For how many messages a stream remembers the last delivered revision. A node may resend up to 100
-updated messages, and the client must recognize them as duplicates."""
+"""How many streamed answers the client tracks in order to drop duplicate updates. A node may resend
+as many as 100, so this must not be lower."""
 
 
 class Follower:
@@ -52,14 +53,15 @@ class Follower:
         """The highest seq delivered to the app. After a reconnect, the stream resumes from
         there."""
         self._revisions: dict[int, int] = {}
-        """Maps the seq of each streaming answer to the last revision delivered to the app, so that
-        duplicates can be dropped. Each save of an answer makes a new revision."""
+        """The latest revision number delivered to the app for each streamed answer, by seq. An
+        answer gets a new revision each time it is saved, so this lets the client drop
+        duplicates."""
         self._sealed_seq = 0
-        """The seq at which a stream of only new messages began, or 0. Messages up to it are not
-        delivered, unless they were still being written then."""
+        """An app can subscribe to only a chat's new messages. This is then the chat's last seq at
+        the time of subscribing, used to skip older, finished messages. Otherwise it is 0."""
         self._newest: dict[str, Any] = {}
-        """The last message received. `delta` events carry only changes, which are applied to this
-        copy."""
+        """The last message received on the stream. While a message grows, the server may send only
+        its changes, which are applied to this copy."""
         self._on_delta = on_delta
         self._on_branch = on_branch
         self._on_metadata = on_metadata
@@ -87,8 +89,8 @@ class Follower:
         return Send("GET", url, headers, None)
 
     def messages(self, chunk: bytes) -> Iterator[dict[str, Any]]:
-        """Parse a chunk of the stream, yield its new or updated messages, and run the callbacks for
-        other events."""
+        """Parse the next bytes of a chat's event stream, and yield the new or updated messages in
+        them. Other events, such as an erasure, are passed to the app's callbacks."""
         self._retries.renew()
         for event, text in self._lines.events(chunk):
             if event in ("message", "delta"):
@@ -102,6 +104,7 @@ class Follower:
                 if self._advance(data["seq"], data.get("revision", 0)) or is_live:
                     if event == "delta" and self._on_delta is not None:
                         self._on_delta(data)
+                    # The app gets a copy, because later deltas change `_newest` in place.
                     message = with_bytes(deepcopy(self._newest), self._format)
                     yield from message["messages"] if self._is_formatted else [message]
             elif event == "branch":
@@ -123,8 +126,8 @@ class Follower:
                 self.is_over = True
 
     def _advance(self, seq: int, revision: int) -> bool:
-        """Record that the stream has received a revision of the message `seq`. Returns False if the
-        app already has that revision or a later one."""
+        """Record that a message has arrived on the stream, and return False if it is a duplicate.
+        `revision` tells apart the successive saves of an answer that is still growing."""
         known = self._revisions.get(seq, revision if seq <= self._sealed_seq else 0)
         if seq <= self._cursor and revision <= known:
             return False

@@ -25,8 +25,8 @@ SEARCH, READ, REMEMBER, FORGET = "search_history", "read_message", "remember", "
 RESULTS, RESULTS_MAX = 5, 10
 READ_CHARS = 4_000
 LEAD_CHARS = 200
-"""When a model asks the `read_message` tool to find a phrase, the excerpt starts up to this many
-characters before the match."""
+"""How many characters of preceding text to include when a model looks for a phrase within a long
+message, using the `read_message` tool."""
 
 Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 """A function that searches a chat's history, given the search text and query parameters such as
@@ -34,8 +34,8 @@ Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 
 
 class History(NamedTuple):
-    """What the model's search and memory tools need to access one chat. The server knows the chat
-    by the tenant's `prefix` followed by `id`."""
+    """The API calls with which a model's search and memory tools access one chat. The chat's full
+    context id is `prefix + id`."""
 
     calls: ContextCalls
     search: Search
@@ -85,8 +85,11 @@ def history_tools(format: str = "openai", *, profile: bool = False) -> list[dict
 
 
 def run(history: History, name: str, given: Any, chars_max: int) -> Steps[str]:
-    """Run a model's call of `search_history`, `read_message`, `remember` or `forget` with the
-    arguments `given`. Returns the result or the error as text for the model."""
+    """Execute a model's call to one of the search or memory tools, and return the result or error
+    as text for the model.
+
+    `given` holds the call's arguments. `chars_max` limits how much of a message is returned.
+    """
     if chars_max < 1:
         raise ValueError("chars_max must be positive.")
     try:
@@ -134,6 +137,7 @@ def _change(profile: ProfileCalls, name: str, arguments: Mapping[str, Any]) -> S
             raise _Mistake("`text` must be the fact to remember. Call the tool again.")
         given = old if type(old) is list else [old]
         ids = [_number({"replaces": each}, "replaces") for each in given]
+        # The tool's schema tells the model to pass 0 if the fact replaces nothing.
         entry = yield from profile.remember(text, [*filter(None, ids)])
         return f"[history: remembered] Its id is {entry.id}."
     except (InvalidRequest, NotFound) as error:

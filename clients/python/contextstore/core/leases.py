@@ -19,12 +19,12 @@ LEASE_S = 12.0
 node then assumes that the worker has died."""
 RENEW_S = LEASE_S / 2
 RETRY_S = 1.0
-"""Minimum seconds between two renewals of a worker's lock on a question, unless the last one
-brought news. It prevents a busy loop when long polls return at once."""
+"""The minimum seconds between two long polls for the status of an answer, while that status is
+unchanged. It prevents a busy loop if the polls return immediately."""
 
 _UNSUPPORTED = "route_not_found", "unprocessable"
-"""The error codes with which a cluster shows that it cannot lock questions (leases) yet, because it
-runs 0.2 or has not finished upgrading."""
+"""The error codes that an older cluster returns when asked to lock a question for one worker. The
+feature is missing in 0.2, and until an upgrade from 0.2 is finalized."""
 
 
 class Lease:
@@ -45,19 +45,19 @@ class Lease:
     ) -> None:
         self.id = id
         self.seq = 0
-        """The seq of the question that this worker is answering, or of the newest message of the
-        answer so far."""
+        """The seq of the message that this worker's answer continues from. At first that is the
+        question, and later the last stored tool call or result."""
         self.draft_seq = 0
-        """The seq of this worker's unfinished answer as the node last reported it, or 0 if there is
-        none."""
+        """The seq of the message that holds the partial answer which this worker is streaming,
+        according to the node. 0 if there is none."""
         self.is_followed = False
         self.is_stopped = False
         self.error: ContextStoreError | None = None
-        """The error that a background renewal got because the context was deleted. It is raised to
-        the app when it next writes text."""
+        """The error from renewing this lock in the background, if the context turned out to be
+        deleted. It is kept here so that the app's next `write` call can raise it."""
         self.on_change: Callable[[], None] = lambda: None
-        """A callback that runs in the background when there is news about the answer being written:
-        it was stopped, it has readers, or this worker has lost its lock."""
+        """A callback for changes in the status of the answer being written, for example when the
+        user presses stop or a second tab starts reading. It runs in the background."""
         self._context, self._path = context, f"/leases/{id}"
         self._clock = context.exchange.nodes.clock
         self._claim = Claim(context, id)
@@ -77,13 +77,13 @@ class Lease:
 
     @property
     def may_be_lost(self) -> bool:
-        """Whether this worker's lock on the question may have expired, for example because a
-        blocked event loop delayed its renewal."""
+        """Whether this lock may have expired, so that another worker could be answering the same
+        question. That can happen if a blocked event loop delays a renewal."""
         return not self.is_held or self._has_lapsed or self._clock() > self._renewed_at + LEASE_S
 
     def acquire(self) -> Steps[bool]:
-        """Try to take the lock on answering the question, and start renewing it. Returns False if
-        another worker holds it."""
+        """Try to become the only worker that answers a question. Returns False if another worker
+        holds the lock. On success, the lock is renewed in the background."""
         response = yield from self._send("POST", body={"seq": self.seq})
         # There is no response if the cluster has no leases yet, so the fallback lock decides.
         if not (response["status"] != "lost" if response else (yield from self._claim.acquire())):
@@ -93,8 +93,8 @@ class Lease:
         return True
 
     def hold(self) -> Steps[None]:
-        """Start renewing in the background the lock on the question, which the node has just
-        granted."""
+        """Record that the node has just granted this lock, and start a background loop that keeps
+        it from expiring."""
         self._touched_at = self._renewed_at = self._clock()
         self._has_lapsed = False
         if self._keeper is None:
@@ -102,20 +102,21 @@ class Lease:
             yield Spawn(self._keep(self._keeper))
 
     def touch(self) -> None:
-        """Record that the app is still working on the answer, so that its lock on the question is
-        not released as idle."""
+        """Reset this lock's idle timer, to show that the app is still working on its answer. A lock
+        that stays idle for too long is released."""
         self._touched_at = self._clock()
 
     def listen(self, is_listening: bool) -> None:
-        """Choose whether the lock is renewed by long polling. With long polling, the worker learns
-        at once when someone reads or stops the answer, but it occupies a connection."""
+        """Turn long polling of the node on or off. While it is on, a worker that is writing an
+        answer learns immediately if someone stops it or starts reading it. The cost is one open
+        connection."""
         was_listening, self._is_listening = self._is_listening, is_listening
         if is_listening and not was_listening and (keeper := self._keeper):
             keeper.set()
 
     def release(self, ending: Ending | None = None) -> Steps[None]:
-        """Release the lock on the question, so that another worker can answer. If the answer is
-        unfinished, the node stores `ending`, such as `failed`, as the reason."""
+        """Release this lock, so that another worker of the app can answer the question. `ending` is
+        the status to give a partial answer that is left behind, such as `failed`."""
         if self.is_held:
             self.drop()
             with suppress(NotFound, Deleted):
@@ -123,7 +124,8 @@ class Lease:
                 yield from self._claim.release()
 
     def drop(self) -> None:
-        """Stop renewing the lock on the question, without notifying the node."""
+        """Treat this lock as no longer held, and stop renewing it. No request is sent to the
+        node."""
         keeper, self._keeper = self._keeper, None
         if keeper is not None:
             keeper.set()
@@ -151,9 +153,12 @@ class Lease:
                     self.on_change()
 
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
-        """Renew the lock on the question, and return whether there is news, such as a stop request
-        or a new reader. The node may hold the request for up to `wait_s` seconds until there is
-        some."""
+        """Renew this worker's lock on answering a question. Returns whether the answer's status has
+        changed, for example because the user pressed stop.
+
+        This is a long poll: the node waits up to `wait_s` seconds for such a change before
+        responding.
+        """
         known = {"followed": self.is_followed, "draft_seq": self.draft_seq}
         asked_at = self._clock()
         self._has_lapsed = self.may_be_lost

@@ -28,8 +28,8 @@ class Shared:
     stream_timeout: Timeout
     windows: WindowCache
     prefix: str
-    """The tenant's prefix. The client adds it to each id that it sends, and removes it from each id
-    that it returns."""
+    """The prefix of a tenant's context ids, such as `acme:`. The client adds it to the ids in
+    requests, and strips it from the ids in responses."""
 
 
 def shared(
@@ -41,7 +41,8 @@ def shared(
     cache: int | WindowCache,
     discover: bool,
 ) -> Shared:
-    """Build a client's shared state. Options that are None are read from the environment."""
+    """Build the connection state, timeouts and cache that all of a client's contexts share. `url`,
+    `api_key` and `prefix` default to environment variables."""
     given = url or os.environ.get("CONTEXTSTORE_URL") or URL
     urls = given.split(",") if isinstance(given, str) else given
     # Keys from files often end with a line break.

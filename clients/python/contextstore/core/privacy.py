@@ -12,8 +12,11 @@ from contextstore.core.responses import parse_response
 
 @dataclass(frozen=True)
 class Receipt:
-    """The result of erasing a user's contexts, or of a dry run. If a request had to be retried,
-    contexts that the first attempt erased may be missing here; the audit trail has them all."""
+    """A report of the contexts that `Store.erase` has erased, or would erase in a dry run.
+
+    If a request was retried, the contexts erased by its first attempt may be missing from this
+    report. The audit trail is always complete.
+    """
 
     dry_run: bool
     contexts: int
@@ -22,9 +25,12 @@ class Receipt:
     request_ids: list[str]
     """The ids of the erasure's requests, for looking up its events in the audit trail."""
     kept_profiles: list[str]
-    """The ids of the profiles (remembered facts about a user) that were not erased, because
-    contexts outside the given id prefix also use them. If one belongs to this user, finish by
-    erasing by metadata, as in `erase(metadata={"user": "42"})`."""
+    """The ids of the user profiles that the erasure left in place.
+
+    A profile holds the facts remembered about a user. Erasing by id prefix keeps it if contexts
+    outside that prefix use it too. To remove it, erase by user, as in `erase(metadata={"user":
+    "42"})`.
+    """
 
 
 @dataclass(frozen=True)
@@ -36,24 +42,25 @@ class AuditEvent:
     action: str
     """The operation, such as `purgeContext`, `eraseMessage` or `putPolicy`."""
     cause: str
-    """What triggered the event: `request`, `selector` (the erasure of a user), `retention` or
-    `restore`."""
+    """What triggered the event: `request` (a direct API call), `selector` (a bulk erasure of a
+    user's contexts), `retention` (an expiry) or `restore`."""
     outcome: str
     """`ok`, or the code of an error."""
     key_id: str | None = None
     key_name: str | None = None
     request_id: str | None = None
     subject: str | None = None
-    """A hash that identifies the affected data without revealing it: the first half of the SHA-256
-    of the context id, or of the filter that selected a user's contexts."""
+    """A hash that identifies the affected context without revealing its id: the first half of the
+    id's SHA-256. For an operation on many contexts, the filter that selected them is hashed
+    instead."""
     target: str | None = None
     seq: int | None = None
     count: int | None = None
 
 
 def check_selector(prefix: str, metadata: Mapping[str, Any] | None) -> None:
-    """Raise `ValueError` if the filter that selects a user's contexts for erasure or export has an
-    invalid value, or is empty and so would match every context."""
+    """Validate the filter that selects contexts for an erasure or export. Raises `ValueError` for
+    an invalid metadata value, and for an empty filter, which would match every context."""
     # The server cannot catch this, because the client adds the tenant's prefix to the filter.
     if not prefix and not metadata:
         raise ValueError("Give a prefix or metadata; without either, all contexts would match.")

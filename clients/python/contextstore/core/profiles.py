@@ -13,15 +13,16 @@ from contextstore.core.searches import filters
 
 @dataclass(frozen=True)
 class ProfileEntry:
-    """A fact about a user."""
+    """A fact about a user that is remembered across chats, such as "Is allergic to cashews"."""
 
     id: int
     text: str
     inserted_at: str
     """When the entry was written, in RFC 3339 and UTC."""
     sources: list[tuple[str, int]]
-    """The chats in which this fact, or an older fact that it replaced, was saved. Each is a context
-    id with the seq of that chat's newest message at the time."""
+    """Where this fact was learned, as `(context_id, seq)` pairs. The seq is that of the chat's
+    newest message when the fact was saved. A fact that replaces older facts inherits their
+    sources."""
 
 
 class ProfileCalls:

@@ -22,15 +22,19 @@ class Appended:
     seq: int
     """The position of the last appended message in the history, counted from 1."""
     version: int
-    """The version of the window after the append."""
+    """The window's version number after the append. It increases whenever the window changes."""
     token_estimate: int
-    """The size of the messages in tokens."""
+    """The estimated size of the appended messages, in tokens."""
     first_seq: int = 0
-    """The position of the first message of a batch."""
+    """The seq of the first appended message. It equals `seq` if only one message was appended."""
     recall: dict[str, Any] | None = None
-    """Which old messages the store brought back into the window because they match the appended
-    question. It has their `seqs` and `tokens`, or the reason why the search was `skipped`. With an
-    embedding model, `embeddings` has the status of semantic search. None if recall is off."""
+    """When a question is appended, the store can search for relevant old messages and quote them in
+    the window. This reports on that search, or is None if the feature is off.
+
+    - `seqs` and `tokens`: the quoted messages, and the size of the quotes.
+    - `skipped`: the reason, if the search was skipped.
+    - `embeddings`: the status of semantic search, if an embedding model is configured.
+    """
 
     def __post_init__(self) -> None:
         if not self.first_seq:
@@ -47,12 +51,15 @@ class Erased:
     """The ids of the contexts that were forked from this one, and may still have a copy of the
     erased message."""
     forks_complete: bool
-    """Whether `forks` lists every forked context that may still have the erased message. If not,
-    find the others by listing the contexts whose metadata field `forked_from` is this context's id,
-    including any tenant prefix."""
+    """Contexts forked from this one may still hold a copy of the erased message. This says whether
+    the field `forks` lists all of them.
+
+    If False, find the rest by listing the contexts whose `forked_from` metadata equals this
+    context's full id.
+    """
     also_erased: tuple[int, ...] = ()
-    """The seqs of the tool results that were erased too because they quoted the message, such as
-    results of `search_history`."""
+    """The seqs of tool results that quoted the erased message, and so were erased with it. They
+    arise when the model searches the chat's history, for example."""
 
 
 @dataclass(frozen=True)
@@ -61,8 +68,8 @@ class File:
 
     content: bytes = dataclasses.field(repr=False)
     media_type: str
-    """A media type that is safe to serve. Anything that a browser could run is
-    `application/octet-stream`."""
+    """The file's media type, safe to use as a `Content-Type` header. Types that a browser could
+    execute are replaced by `application/octet-stream`."""
     sha256: str
 
 
@@ -76,7 +83,8 @@ class ContextInfo:
     token_budget: int
     """Maximum size of the window in tokens."""
     policy: dict[str, Any]
-    """The policy's `strategy` and `config`, and `ref` if it is a named policy."""
+    """The context's policy, as a `strategy` name and its `config` options. If the context refers to
+    a stored policy, `ref` is that policy's name."""
     metadata: dict[str, Any]
     version: int
     """The window's version, a number that increases whenever the window changes."""
@@ -94,24 +102,30 @@ class ContextInfo:
     the results of `list`; call `info` to get it."""
     tools: Any = None
     usage: dict[str, dict[str, int]] = dataclasses.field(default_factory=dict)
-    """The providers' token counts for the messages of all branches, by model. `input_tokens`
-    includes `cache_read_tokens` and `cache_write_tokens`, and `output_tokens` includes
-    `reasoning_tokens`."""
+    """The chat's total token usage as reported by providers, keyed by model. Answers that were
+    later replaced count too.
+
+    `input_tokens` includes `cache_read_tokens` and `cache_write_tokens`. `output_tokens` includes
+    `reasoning_tokens`.
+    """
     last_message_at: str | None = None
     """The time of the newest message, or None if there is none. Changes to the metadata or the
     window do not affect it."""
     preview: str | None = None
-    """The start of the first user message with text, for a chat without a title."""
+    """The beginning of the user's first text message. Use it to label a chat that has no title."""
     retention: str | None = None
-    """The retention period set on the context itself, not one from its policy or the cluster."""
+    """How long the context is kept after its last write, such as `30d`. None if it inherits this
+    setting from its policy or the cluster."""
     expires_at: str | None = None
     """The time at which the context will be purged, unless it is written to before then."""
     cleared_seq: int = 0
     """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
     withheld_seq: int = 0
-    """Messages up to this seq are never quoted in the user's other chats. This is set when a
-    remembered fact from this chat is forgotten or corrected, so that the old fact does not
-    return."""
+    """Messages up to this seq are never quoted to the model in the same user's other chats.
+
+    This is set when a fact that was remembered from this chat is erased or corrected, so that the
+    model cannot learn the old fact again.
+    """
 
 
 @dataclass(frozen=True)
@@ -135,7 +149,7 @@ class KeyInfo:
     requests_per_second: float | None
     """The key's rate limit, if it has one."""
     storage_bytes: int | None
-    """The key's storage quota, if it has one. It limits `used_bytes`."""
+    """The API key's storage quota in bytes, or None if it has none."""
     contexts: int
     messages: int
     used_bytes: int
@@ -143,7 +157,7 @@ class KeyInfo:
 
 @dataclass(frozen=True)
 class Page:
-    """Some messages of a history, in chronological order."""
+    """One page of a chat's messages, oldest first."""
 
     messages: list[dict[str, Any]]
     last_seq: int
@@ -153,10 +167,14 @@ class Page:
     next: int | None
     """The value to pass as `after_seq` to get newer messages; None if there are none."""
     seqs: list[int] = dataclasses.field(default_factory=list)
-    """The seq of each item in `messages`. Converting to an SDK's format can split a stored message,
-    whose seq then repeats, or merge several, which then have the first one's seq."""
+    """The seq of each entry in `messages`, in the same order.
+
+    If the SDK's format splits a stored message into several, its seq repeats. If the format merges
+    several messages, only the first one's seq appears.
+    """
     metadata: dict[int, dict[str, Any]] = dataclasses.field(default_factory=dict)
-    """By seq, the metadata of the messages that have any."""
+    """The metadata of this page's messages, keyed by seq. Messages without metadata are left
+    out."""
     head_seq: int = 0
     """The seq of the message at which the chat currently ends. It is below `last_seq` if the user
     has switched back to an earlier branch, such as the version before an edit."""
@@ -172,12 +190,18 @@ class Page:
 
 @dataclass(frozen=True)
 class PolicyPreview:
-    """Compares a conversation under its current settings (`before`) and under new ones (`after`).
-    Both have `used_tokens`, `leaves` (the messages missing from the last window), `rewrites`
-    (compactions), and `stable_share` (the share of tokens that a prompt cache would hold)."""
+    """A comparison of a chat's window under its current policy (`before`) and a proposed one
+    (`after`). Each is a dictionary that includes:
+
+    - `used_tokens`: the size of the window.
+    - `leaves`: the seq ranges of the messages that are left out of the final window.
+    - `rewrites`: how often the window changed other than by growing at its end.
+    - `stable_share`: the fraction of input tokens that a prompt cache could serve.
+    """
 
     from_seq: int
-    """The seq of the first message that the preview replayed under the new settings."""
+    """A policy is previewed by replaying the chat's messages under it. This is the seq of the first
+    message replayed."""
     last_seq: int
     before: dict[str, Any]
     after: dict[str, Any]
@@ -205,11 +229,11 @@ def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:
 
 
 class Window(Generic[Request_co]):
-    """What the model gets: the `request` for its SDK, and facts about it.
+    """The part of a chat that fits the model, ready to send.
 
         client.chat.completions.create(model=model, **window.request)
 
-    `docs/using/windows.md` explains the attributes.
+    The other attributes describe the window, such as its size. See `docs/using/windows.md`.
     """
 
     def __init__(self, body: dict[str, Any], appended: Appended | None = None) -> None:
@@ -217,7 +241,8 @@ class Window(Generic[Request_co]):
         """The window's complete JSON from the HTTP API, including fields that have no attribute
         here."""
         self.appended = appended
-        """The result of the append, if `step` returned the window."""
+        """If this window came from `step`, which also appends messages, the result of that append.
+        Otherwise None."""
         names = ("system", "instructions", "messages", "input", "tools", "toolConfig")
         self._arguments: dict[str, Any] = {name: body[name] for name in names if name in body}
         if "contents" in body:
@@ -276,8 +301,9 @@ class Window(Generic[Request_co]):
 
     @property
     def needs_compaction(self) -> bool:
-        """Whether the window is so full that your app should replace old messages by a summary with
-        `compact`. This is for the policy `manual`."""
+        """Whether the window is so full that your app should call `compact` to replace old messages
+        with a summary. Check this if you use the `manual` policy, which leaves that job to the
+        app."""
         return bool(self.body["needs_compaction"])
 
     @property
@@ -299,16 +325,22 @@ class Window(Generic[Request_co]):
 
     @property
     def explanation(self) -> list[dict[str, Any]]:
-        """Which messages the window kept, changed or dropped, if it was read with `explain=True`.
-        Each entry gives the `state` of the messages `from_seq` to `to_seq`. Most also give the
-        `reason`, and the window `version` at which it happened."""
+        """A report of which messages were kept, changed or dropped. It is empty unless the window
+        was read with `explain=True`.
+
+        Each entry covers the messages `from_seq` to `to_seq`, and its `state` says what happened to
+        them. Most entries also say why (`reason`) and in which `version` of the window.
+        """
         return list(self.body.get("explanation", ()))
 
     @property
     def omitted(self) -> list[dict[str, Any]]:
-        """The differences between the stored chat and what the model gets, such as a file that the
-        format does not support. Each has the message's `seq`, the index of its `part`, a `code`
-        such as "media_unsupported", and a readable `why`."""
+        """The stored content that the model does not get unchanged, such as a file that its format
+        does not support.
+
+        Each entry has the message's `seq`, the index of the content block (`part`), a `code` such
+        as "media_unsupported", and an explanation (`why`).
+        """
         return list(self.body.get("omitted", ()))
 
     @property

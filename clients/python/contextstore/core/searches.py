@@ -17,19 +17,20 @@ out, which the node would ignore anyway."""
 
 @dataclass(frozen=True)
 class SearchResult:
-    """A message that a search has found. `role`, `snippet` and `inserted_at` are None if the
-    message is stored only in the Postgres archive, and that is unavailable."""
+    """A message that matches a search. `role`, `snippet` and `inserted_at` are None if the message
+    had to be fetched from the archive and Postgres was unavailable."""
 
     context_id: str
     seq: int
-    """The seq of the matching message. It is 0, with the role `title`, if the context's title
-    matches."""
+    """The seq of the matching message. If the match is in the chat's title instead, this is 0 and
+    `role` is `title`."""
     score: float
     """How well the message matches the query; higher is better. Scores of different searches cannot
     be compared."""
     role: str | None
     snippet: str | None
-    """The passage with the matches, as plain text. Escape it for HTML."""
+    """The passage of the message that matches the search. It is plain text, so escape it before
+    inserting it into HTML."""
     highlights: list[tuple[int, int]]
     """The positions of the matching words in `snippet`, as `(start, end)` pairs for slicing."""
     inserted_at: str | None
@@ -70,7 +71,8 @@ def in_contexts(
     query: Mapping[str, Any],
     metadata: Mapping[str, Any] | None,
 ) -> Steps[SearchResults]:
-    """Search all contexts that `query` and `metadata` select."""
+    """Search many contexts for `text`. `metadata` filters the contexts, and `query` has further URL
+    parameters, such as `limit`."""
     return _search(exchange, store_prefix, "/v1", text, {**query, **filters(metadata or {})})
 
 

@@ -15,14 +15,15 @@ from hashlib import blake2b
 
 NODE_ID = "X-Context-Node-Id"
 DETOURS_MAX = 8
-"""The client asks the cluster for its shard leaders after this many requests that were not sent
-straight to a leader. Waiting saves short-lived clients that lookup."""
+"""How many requests may take an indirect route to their shard's leader before the client looks up
+where the leaders are. The delay spares short-lived clients that lookup."""
 VERIFIED_S = 60.0
-"""The seconds after a node's last response for which the client trusts that its URL still belongs
-to that node. After that, it checks again before sending its API key there."""
+"""How long the client trusts a node's URL after the node's last response. The address could be
+reassigned, so after this time it is verified again before the API key is sent there."""
 REFRESH_S, RETRY_S, RETRY_MAX_S = 1.0, 10.0, 600.0
-"""The minimum seconds between two lookups of the shard leaders: `REFRESH_S` if all nodes were
-reachable, `RETRY_S` if some were not, and up to `RETRY_MAX_S` if none has ever been."""
+"""The minimum seconds between two lookups of the shard leaders. `REFRESH_S` applies normally, and
+`RETRY_S` while some node is unreachable. A client that has never reached a node directly backs off
+up to `RETRY_MAX_S`."""
 
 _ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
 
@@ -78,16 +79,19 @@ class ShardMap:
         return False
 
     def note(self, headers: Mapping[str, str], *, is_direct: bool) -> None:
-        """Count a request that did not go straight to its shard's leader. Enough of these trigger a
-        new lookup of the leaders. `headers` are those of the response, or empty if there was
-        none."""
+        """Keep count of the requests that missed their shard's leader, to decide when to look up
+        the leaders again.
+
+        `headers` are the response's headers, or empty after a network error. `is_direct` says
+        whether the request was sent to the presumed leader.
+        """
         is_led = is_direct and headers.get("X-Context-Leader") == headers.get("X-Context-Node", "")
         if not is_led and (self._leaders or NODE_ID in headers):  # A single node has no id.
             self._detours += 1
 
     def suspend(self) -> None:
-        """Stop using discovered nodes for `RETRY_MAX_S` seconds, so that all requests go to the
-        configured URLs."""
+        """Stop sending requests straight to individual nodes for ten minutes, and use only the URLs
+        that the app configured."""
         self._verified.clear()
         self._refresh_at = self._clock() + RETRY_MAX_S
 
@@ -98,9 +102,8 @@ class ShardMap:
     # --- a refresh ----------------------------------------------------------------------------
 
     def begin_refresh(self) -> bool:
-        """Return whether it is time to look up the shard leaders again. If so, the caller must pass
-        the cluster's response to `read`, probe the URLs from `candidates`, and then call
-        `end_refresh`."""
+        """Return whether the cached shard leaders are due to be refreshed. If so, the caller must
+        do the refresh and then call `end_refresh`."""
         if self._detours < DETOURS_MAX or self._clock() < self._refresh_at:
             return False
         self._detours = 0
@@ -108,7 +111,7 @@ class ShardMap:
         return True
 
     def read(self, body: bytes) -> None:
-        """Update the map from the response to `GET /v1/shards`."""
+        """Update the cached shard leaders and node URLs from the response to `GET /v1/shards`."""
         found = json.loads(body)
         led = {shard: node["id"] for node in found["nodes"] for shard in node["shards"]}
         self._advertised = {node["id"]: node["url"] for node in found["nodes"]}
@@ -119,8 +122,8 @@ class ShardMap:
         return id in self._advertised
 
     def candidates(self) -> list[str]:
-        """Return the URLs at which to look for the cluster's nodes that the client has not recently
-        reached."""
+        """Return the URLs to probe in order to find the nodes that the client has not heard from
+        recently."""
         needs_tls = any(url.lower().startswith("https:") for url in self._given_urls)
         missing = [url for id, url in self._advertised.items() if not self._node(id)]
         urls = [url for url in missing if _ORIGIN.fullmatch(url)]

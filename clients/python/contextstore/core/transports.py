@@ -36,7 +36,7 @@ class AsyncTransport(Protocol):
     """The interface through which the async client uses an HTTP library."""
 
     error: type[Exception]
-    """The exception that requests and streams raise if there is no complete response."""
+    """The exception class that this HTTP library raises for network errors and timeouts."""
 
     async def send(self, step: Send, timeout: Timeout) -> Response: ...
     async def probe(self, step: Probe) -> Response: ...
@@ -45,8 +45,8 @@ class AsyncTransport(Protocol):
     def stream(
         self, step: Send, timeout: Timeout
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes] | Response]:
-        """Open a streaming request. Gives the body's chunks if the status is 200, and otherwise the
-        whole response."""
+        """Send a request whose response is streamed. For status 200, the context manager yields an
+        iterator over the body's chunks. For any other status, it yields the complete `Response`."""
         ...
 
 
@@ -214,8 +214,8 @@ if hasattr(os, "register_at_fork"):  # Windows has no forks.
 
 
 def _transport_error(http: object, kind: type) -> type[Exception]:
-    """Return the `TransportError` class of the library that `http` belongs to. Raises `TypeError`
-    unless `http` is an instance of `kind`, or of its counterpart in httpx."""
+    """Return the `TransportError` class of the library that the client `http` comes from, httpx or
+    httpx2. `kind` is the expected client class, sync or async. A mismatch raises `TypeError`."""
     name = kind.__name__
     # httpx is not a dependency. A program that has one of its clients has imported it.
     for library in (httpx2, sys.modules.get("httpx")):

@@ -1,12 +1,15 @@
-"""Implements a turn, a question and its answer, so that both are stored once even if the app
-retries.
+"""Stores a question and its answer exactly once, even if the app retries or runs several workers.
+Such a pair is called a turn.
 
-- The worker that answers holds a lock on the question (a lease), and other workers wait for its
-  answer. Each append also has an idempotency key, in case two workers believe they hold the lock.
-- Each message of the answer has the question's id in its metadata, because other questions may
-  arrive in between. A regenerated answer counts as a separate turn, with an id from the app.
-- Text that is still streaming is saved as a draft, which the next append replaces. If the worker
-  fails, the next worker leaves the draft behind and answers on a new branch of the chat.
+One worker locks the question and answers it, while any others wait for the result. Each append also
+has an idempotency key, in case two workers both believe that they hold the lock.
+
+An answer can span several messages, such as tool calls, and other questions may arrive in between.
+So each of these messages has the question's id in its metadata. A regenerated answer is a separate
+turn, with an id that the app chooses.
+
+While the model streams, the partial text is saved, and the complete message later replaces it. If
+the worker fails, the next one starts that message again on a new branch of the chat.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -39,10 +42,10 @@ POLL_INTERVAL_S = 0.5
 same question."""
 PAGE = 200
 MARK = "turn"
-"""The field of a message's metadata with the id of the question that it answers."""
+"""The metadata key under which an answer stores the id of its question."""
 DRAFT = "incomplete"
-"""The metadata field that marks an answer that was saved while it streamed. The finished answer
-lacks the field, and an interrupted one keeps it."""
+"""The metadata key that flags a partial answer, saved while the model was still streaming. The flag
+disappears when the answer is completed, but stays if it is interrupted."""
 TAKEN = "Another worker has continued this turn. Begin it again to get the answer."
 
 
@@ -83,45 +86,47 @@ class TurnCalls:
         self._options = {"replaces": replaces, "recall": recall}
         self._regenerate = regenerate
         self._id = ""
-        """The id that marks messages as answers to this question: the question's id, plus the app's
-        `regenerate` id if there is one. Empty until `begin`."""
+        """The id that is put in the metadata of each answer message to link it to its question. It
+        is the question's id, with a suffix if the answer is being regenerated. Empty until `begin`
+        is called."""
         self._new_signal = new_signal
         self._new_lease = partial(
             Lease, context, new_signal=new_signal, idle_s=answer_s, timeout_s=timeout_s
         )
         self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
-        """A function that repeats the write in progress. If the app's task is cancelled
-        mid-request, the cleanup calls it to learn whether the write took effect."""
+        """A function that resends the write request currently in flight, if any. If the app's task
+        is cancelled mid-request, the cleanup code calls it to learn the request's result."""
         self._newest: dict[str, Any] = {}
         """The last complete message stored in answer to the question, or the question itself if
         there is none yet."""
         self._read_seq = 0
-        """The seq up to which the chat has been read in search of the answer. The next poll
-        continues after it."""
+        """The client polls the chat to see whether a question has been answered. This is the last
+        seq that it has read, so the next poll starts after it."""
+        # Erasing also removes a message's metadata, so only the seq still identifies it.
         self._erased: set[int] = set()
-        """The seqs of the erased messages seen so far, to detect that the question or its answer
-        was erased. Only the seq can show this, because erasing also removes the metadata."""
+        """The seqs of the erased messages seen while reading the chat. They are used to detect that
+        the current question or its answer has been erased."""
         self._is_hidden = False
-        """Whether the question was hidden from the model when it was first read. Such a question
-        cannot be answered."""
+        """Whether the app has hidden this question from the model, as of the time when the question
+        was loaded. A hidden question cannot be answered."""
         self._must_switch = regenerate is not None
-        """Whether the chat must be switched to the branch that ends with this question, or its
-        answer so far, before the model is called. That is needed to regenerate an answer, or if an
-        edit has created another branch."""
+        """Whether the chat must be rewound before the model is called, so that it ends with this
+        question or its answer so far. For example, regenerating an answer must first set the old
+        one aside."""
         self._draft: Draft | None = None
-        """The answer that is being streamed through `write` and saved in the background. None if no
-        text has arrived since the last append."""
+        """The message that the model is currently streaming, which is saved in the background as it
+        grows. None while no message is streaming."""
         self._window: Window | None = None
-        """The window that the model is answering, kept until the first text arrives and can be
-        saved with that window's version."""
+        """The window that was sent to the model. It is kept until the answer starts streaming, so
+        that the saved answer can record which window it came from."""
         self._finish_reason: object = None
         self._stored_draft: JsonObject | None = None
         """A partial answer to the question that was found in the store, for example from a worker
         that died. None if there is none."""
         self._has_moved_on = False
-        """Whether further messages follow an interrupted answer to this question. If so, the answer
-        is not written again, because that would cut those messages off."""
+        """Whether the chat has continued after an interrupted answer to this question. If so, a
+        retry keeps the partial answer, because replacing it would cut off the later messages."""
 
     @property
     def _name(self) -> str:
@@ -162,8 +167,8 @@ class TurnCalls:
         return seq
 
     def _check_answerable(self, seq: int) -> Steps[None]:
-        """Raise `Conflict` if the question at `seq` has no answer and was erased or hidden from the
-        model. The lock on the question is released first."""
+        """Raise `Conflict` if the question at `seq` still needs an answer but the model cannot see
+        it, because it was erased or hidden."""
         if self.answer is None and (seq in self._erased or self._is_hidden):
             yield from self._lease.release()
             if seq in self._erased:
@@ -256,8 +261,11 @@ class TurnCalls:
         self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
     def _extras(self, response: JsonObject) -> dict[str, Any]:
-        """Return options that make an append also take the lock on the question and return the
-        stored messages, which saves two requests. The server's JSON is copied into `response`."""
+        """Return extra options for an append, which save two further requests. They ask the node to
+        also lock the question for this worker, and to return the stored messages.
+
+        The dictionary `response` is filled with the node's JSON response when it arrives.
+        """
         # These are headers, because a node of 0.2 would reject an unknown field in the body.
         headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
         return {"headers": headers, "on_response": response.update}
@@ -296,9 +304,9 @@ class TurnCalls:
         return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
-        """Run an idempotent write, and return its result. If the app's task is cancelled meanwhile,
-        the write is remembered, so that the cleanup can repeat it and learn whether it took
-        effect."""
+        """Run the idempotent write `steps`, and return its result. If the app's task is cancelled
+        midway, the write stays in `self._interrupted`, so that cleanup code can resend it and learn
+        the result."""
         self._interrupted = steps
         try:
             result = yield from steps()
@@ -347,8 +355,8 @@ class TurnCalls:
         return result
 
     def _reacquire_lease(self) -> Steps[None]:
-        """Take the lock on the question again after it may have expired, so that this worker can
-        still store its answer. Raises `TurnTaken` if another worker has taken over."""
+        """Take back this worker's lock on answering the question, which may have expired while the
+        model was running. Raises `TurnTaken` if another worker has taken over in the meantime."""
         newest, draft = self._newest["seq"], self._draft
         is_acquired = yield from self._lease.acquire()
         yield from self._poll()
@@ -379,8 +387,8 @@ class TurnCalls:
             self._lease.drop()
 
     def _poll(self, page: JsonObject | None = None) -> Steps[None]:
-        """Fetch the chat's messages since the last poll, and collect those that answer this
-        question. `page` is the first page of them, if an append has already returned it."""
+        """Fetch the chat's new messages, and collect those that answer this question. If the caller
+        already has the first page of new messages, it can pass that as `page` to save a request."""
         # A draft changes in place, so it must be read again.
         if self._stored_draft:
             self._read_seq = self._stored_draft["seq"] - 1
@@ -406,8 +414,8 @@ class TurnCalls:
         self._lease.seq = self._newest["seq"]
 
     def _note(self, message: JsonObject) -> None:
-        """Process one newly read message of the chat: record it if it is a complete or partial
-        answer to this question, or note that the chat has continued past a partial answer."""
+        """Update what is known about the answer to this question, given the next message read from
+        the chat."""
         metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
         is_own = metadata.get(MARK) == self._id
         if is_own and not metadata.get(DRAFT):
@@ -418,6 +426,7 @@ class TurnCalls:
             self._stored_draft, self._has_moved_on = message, False
         elif self._stored_draft and parent == self._stored_draft["seq"]:
             if _is_empty_answer(self._stored_draft):
+                # Windows leave out an empty answer, so the real one can still be added later.
                 self._stored_draft = None  # No window has it, so the answer can follow later.
             else:
                 self._has_moved_on = True
@@ -430,8 +439,9 @@ def _is_empty_answer(message: JsonObject) -> bool:
 
 
 def _question_of(context: ContextCalls, name: MessageName) -> Steps[JsonObject]:
-    """Look up a message by its seq or id (`name`). Return it if it is a user's question, and
-    otherwise return the question that it answers. Raises `NotFound`."""
+    """Return the user's question that a message answers. `name` is the message's seq or id. A
+    message that is itself a question is returned as is. Raises `NotFound` if there is no such
+    message or question."""
     message = yield from context.message(name, "reference")
     if not _is_question(message) and isinstance(turn_id := message["metadata"].get(MARK), str):
         with suppress(NotFound):  # Other questions may stand between the two.
@@ -448,13 +458,14 @@ def _is_question(message: Mapping[str, Any]) -> bool:
 
 
 def _as_revision(messages: list[JsonObject], id: str) -> list[JsonObject]:
-    """Give the first message the id of the streamed answer, so that appending the messages replaces
-    that answer."""
+    """Return `messages` with `id` assigned to the first one. `id` belongs to a partial answer that
+    was saved during streaming, so appending the result overwrites that partial answer."""
     first, *others = messages
     if isinstance(first.get("data"), dict):  # LangChain
         return [{**first, "data": {**first["data"], "id": id}}, *others]
     if first.get("id") and "type" in first and "stop_reason" not in first:
-        # OpenAI needs the ids of its items back. A blank message is in no window.
+        # OpenAI's Responses API needs its own ids back, so they cannot be changed. Overwrite the
+        # partial answer with a blank message instead, which windows leave out.
         return [{"id": id, "role": "assistant", "content": ""}, *messages]
     return [{**first, "id": id}, *others]
 
@@ -477,6 +488,6 @@ def answer_in(messages: Iterable[Mapping[str, Any]]) -> str | None:
 
 
 def _is_tool(part: Mapping[str, Any]) -> bool:
-    """Whether a part is a tool call or its result."""
+    """Whether a content block of a message is a tool call or a tool result."""
     kind: str = part["type"]
     return kind.startswith(("tool_", "tool-", "dynamic-tool"))

@@ -1,11 +1,11 @@
-"""Caches the windows that a client has read, so that a node needs to send only the changes
-(`docs/api/`).
+"""Caches the windows that a client has read, so that next time the node can send only what has
+changed. See `docs/api/` for the protocol.
 
-    held = cache.get(key)
-    body = cache.complete(key, held, patch)    # `patch` is the response to `base=held.base`
+    cached = cache.get(key)
+    patch = ...  # Request the window with `base=cached.base`.
+    window = cache.complete(key, cached, patch)
 
-The cache never hands out the objects that it has parsed, only copies of them: apps and SDKs change
-the messages that they get.
+The cache returns copies, because apps and SDKs modify the messages that they are given.
 """
 
 import marshal
@@ -19,7 +19,8 @@ from weakref import WeakSet
 CACHE_BYTES = 64 * 2**20
 _CONTAINERS = (dict, list)
 _CONTAINER_BYTES = 350
-"""The estimated memory overhead of one dictionary or list and its values, without their text."""
+"""The estimated memory overhead of each dictionary or list in a cached window, on top of its text.
+It is used to keep the cache within its size limit."""
 
 Key = tuple[Any, ...]
 """The key of a cached window: the context's URL path, followed by options such as the format and
@@ -27,15 +28,14 @@ the model."""
 
 
 class Held(NamedTuple):
-    """A window in the client's cache. The node sends only the changes since this window. It is
-    never modified, so concurrent calls can each build on it."""
+    """A window in the client's cache, kept so that the node needs to send only later changes.
+    Instances are never modified, so concurrent requests can share one."""
 
     base: str
     members: Mapping[str, Any]
     text_bytes: Mapping[str, list[int]]
-    """The estimated sizes of the cached window's contents, by field: one number for each item of a
-    list such as `messages`, or a single number otherwise. They save measuring unchanged messages
-    again."""
+    """The estimated size of each field of the cached window, such as `{"messages": [120, 340]}`.
+    List elements are measured separately, so that unchanged messages need not be measured again."""
     size_bytes: int
 
 
@@ -110,8 +110,8 @@ _caches: WeakSet[WindowCache] = WeakSet()
 
 
 def _reset_caches() -> None:
-    """Reset all caches after a fork, because another thread may have held a lock and been halfway
-    through a change."""
+    """Empty all window caches in a child process after `os.fork`. A thread of the parent may have
+    been holding a cache's lock, halfway through a change."""
     for cache in list(_caches):
         WindowCache.__init__(cache, cache._bytes_max)
 

@@ -1,4 +1,4 @@
-"""A history provider of the Microsoft Agent Framework.
+"""Stores the chat history of Microsoft Agent Framework agents in Context Store.
 
 history = ContextStoreHistoryProvider(AsyncStore(), budget=100_000)
 agent = Agent(
@@ -36,9 +36,11 @@ from contextstore.frameworks.model_calls import AsyncCalledContext, stale_seqs
 from contextstore.policies import Policy
 
 KEPT = "agent_framework"
-"""The part type and the metadata field for data that only this framework understands."""
+"""The name under which a stored message keeps data that only Agent Framework understands. It serves
+both as a metadata key and as the type of a content block."""
 APPROVAL = "data-approval"
-"""The part type for tool approval requests and responses. `data-*` parts never reach a model."""
+"""The type of the content block that stores a request to approve a tool call, or the user's reply.
+Blocks whose type starts with `data-` are never sent to a model."""
 NO_RESULT = "[no result was received for this call]"
 _FIELDS = {
     "text": ("text", {"text": "text"}),
@@ -51,15 +53,19 @@ _FIELDS = {
     "data": ("file", {"uri": "url", "media_type": "mediaType"}),
     "uri": ("file", {"uri": "url", "media_type": "mediaType"}),
 }
-"""Maps each of the framework's content types to the store's part type and field names."""
+"""How Agent Framework's message contents translate to the store's format, as `{framework type:
+(stored type, {framework field: stored field})}`."""
 MEMBERS = ("author_name", "message_id", "additional_properties")
-"""The fields of a framework message, other than role and contents, that are kept as metadata."""
+"""The attributes of an Agent Framework `Message` that are saved in the stored message's metadata,
+so that they can be restored on reading."""
 _TYPES = {kind: (type, names) for type, (kind, names) in _FIELDS.items()}
 _BREAKPOINT = {"cache_control": {"type": "ephemeral"}}
 _CONTEXT: ContextVar[AsyncCalledContext | None] = ContextVar("context", default=None)
-"""Passes the run's context to `get_messages` and `save_messages`, which have no argument for it."""
+"""The stored chat that the current agent run uses. It is a context variable because the framework
+calls `get_messages` and `save_messages` itself, with no argument for it."""
 _RESPONSE: ContextVar[Any] = ContextVar("response", default=None)
-"""Passes the model's response to `save_messages`, which needs its token usage."""
+"""The model response that is currently being saved. The framework passes only its messages to
+`save_messages`, which reads the token usage from here."""
 _COUNTS = {
     "input_token_count": "input_tokens",
     "output_token_count": "output_tokens",
@@ -70,26 +76,26 @@ _COUNTS = {
 
 
 class ContextStoreHistoryProvider(HistoryProvider):
-    """Keeps each session as one context. An agent gets its window, which fits the budget and keeps
-    each tool call with its result.
+    """An Agent Framework history provider that stores each session as a context, and gives the
+    agent the window instead of the whole history.
 
-    Before each call of the model, the question or the tool results are stored, and the window is
-    fitted to the call's model, instructions and tools. The agent needs
-    `require_per_service_call_history_persistence=True` for this.
+    Before each model call, it stores the new question or tool results. It then fits the window to
+    that call's model, instructions and tools, keeping each tool call with its result. This requires
+    `require_per_service_call_history_persistence=True` on the agent.
 
-    A question with a `message_id` is stored once. So an app may repeat a run, or send the whole
-    chat each time.
+    A question with a `message_id` is stored only once, so your app can safely repeat a run or
+    resend the whole chat.
 
     Args:
         store: The client.
-        budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model's real name, if the agent knows only an alias or a deployment.
-        policy: A strategy or a stored policy, as in `Store.context`.
-        metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
-            gets the id of the session.
-        retention: Time without a write after which a context is purged, such as `30d`.
-        source_id: The name of this provider among those of an agent.
-        options: Those of `HistoryProvider`, such as `store_outputs`.
+        budget: Maximum size of the window in tokens. The default depends on the model.
+        model: The model's real name, if the agent uses an alias or a deployment name.
+        policy: The policy for the windows, as in `Store.context`.
+        metadata: Metadata for each context, such as `{"user": "42"}`, by which `Store.erase` can
+            find it. This can also be a function of the session id.
+        retention: How long a context is kept after its last write, such as `30d`.
+        source_id: The name that tells this provider apart from the agent's other providers.
+        options: Further arguments for `HistoryProvider`, such as `store_outputs`.
     """
 
     def __init__(
@@ -116,7 +122,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
         self._metadata = metadata
 
     async def before_run(self, *, agent: Any, context: SessionContext, **others: Any) -> None:
-        """Give the run its history, and a middleware that applies the window to each call."""
+        """Load the session's history at the start of an agent run, and install middleware that
+        sends the current window with each model call."""
         if not getattr(agent, "require_per_service_call_history_persistence", False):
             raise ValueError(
                 "Give the agent require_per_service_call_history_persistence=True. Otherwise the"
@@ -133,7 +140,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
             await load(context=context)
 
     async def after_run(self, *, context: SessionContext, **others: Any) -> None:
-        """Save the model's answer with its usage, and any input that is not stored yet."""
+        """Store the model's answer and its token usage, along with any input messages that are not
+        stored yet."""
         if middleware := context.metadata.get(self._middleware_key):
             context = copy.copy(context)  # Other providers need the whole input.
             context.input_messages = middleware.unsaved(context.input_messages)
@@ -146,7 +154,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
     async def get_messages(
         self, session_id: str | None, *, state: dict[str, Any] | None = None, **kwargs: Any
     ) -> list[Message]:
-        """Return the messages of the window. A new session has none."""
+        """Return the session's window as Agent Framework messages, or an empty list for a new
+        session."""
         chat = await self._context(session_id).latest()
         try:
             window = await chat.window("parts", explain=True)
@@ -170,8 +179,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
         state: dict[str, Any] | None = None,
         **kwargs: Any,
     ) -> None:
-        """Append messages atomically, skipping questions that are already stored and their
-        answers."""
+        """Append messages to the session's context in one atomic write. If the app resends
+        questions that are already stored, those questions and their answers are skipped."""
         new = _with_response_usage([_stored(each) for each in messages], _RESPONSE.get())
         while new:
             chat = await self._context(session_id).latest()
@@ -190,7 +199,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
 
     @property
     def _middleware_key(self) -> str:
-        """The key of this provider's middleware in the metadata of a run."""
+        """The key under which this provider keeps its middleware object in an agent run's metadata,
+        to find it again later in the run."""
         return f"{self.source_id}.window"
 
     def _context(self, session_id: str | None) -> AsyncCalledContext:
@@ -202,7 +212,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
 
 
 class _WindowMiddleware(ChatMiddleware):
-    """Before each model call of a run, stores the new input and gives the model the window."""
+    """Middleware that runs before each model call. It stores the new input messages, and replaces
+    the call's history with the current window."""
 
     def __init__(
         self,
@@ -214,8 +225,8 @@ class _WindowMiddleware(ChatMiddleware):
         self._history, self._session_id, self._load = history, session_id, load
         self.called = called
         self._saved: dict[int, Message] = {}
-        """The input messages already stored, by `id()`. Holding them keeps Python from reusing
-        their ids."""
+        """The input messages that this middleware has already stored, keyed by Python's `id()`. The
+        objects are kept alive here so that their ids cannot be reused."""
 
     def unsaved(self, messages: Sequence[Message]) -> list[Message]:
         """Return the messages that this middleware has not stored."""
@@ -258,13 +269,15 @@ def _setting(variable: ContextVar[Any], value: Any) -> Iterator[None]:
 
 
 def _source(message: Message) -> str | None:
-    """Return the id of the context provider that added a message, or None for a run's input."""
+    """Return the id of the Agent Framework provider that injected a message, such as the history
+    provider. Returns None if the message is direct input to the agent."""
     source: str | None = message.additional_properties.get("_attribution", {}).get("source_id")
     return source
 
 
 def _model_call(context: ChatContext) -> tuple[str | None, Any, list[Any]]:
-    """Return the model, the instructions and the tools of a call."""
+    """Return the model name, the system prompt and the tool definitions of an upcoming model
+    call."""
     options = context.options or {}
     tools = [
         each.to_json_schema_spec() if isinstance(each, FunctionTool) else each
@@ -275,7 +288,8 @@ def _model_call(context: ChatContext) -> tuple[str | None, Any, list[Any]]:
 
 
 def _instruction_blocks(options: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the instructions as text blocks. They may be a string, a block, or a list of both."""
+    """Return the system prompt in a model call's `options` as a list of text blocks, even if it was
+    given as a plain string."""
     given = options.get("instructions") or []
     return [
         {"type": "text", "text": each} if isinstance(each, str) else dict(each)
@@ -284,8 +298,10 @@ def _instruction_blocks(options: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _with_breakpoints(options: Mapping[str, Any], messages: Sequence[Message]) -> dict[str, Any]:
-    """Add cache breakpoints after the instructions and at the end of the request, unless the app
-    has set its own. The framework's client for Anthropic cannot send one within the messages."""
+    """Return a model call's `options` with Claude's prompt caching turned on, unless the app has
+    configured caching itself."""
+    # The framework's Anthropic client cannot put a cache breakpoint within the messages. So they go
+    # after the instructions and at the end of the request.
     blocks = _instruction_blocks(options)
     if "cache_control" in options or any("cache_control" in each for each in blocks):
         return dict(options)
@@ -296,15 +312,18 @@ def _with_breakpoints(options: Mapping[str, Any], messages: Sequence[Message]) -
 
 
 def _is_repeated(inputs: Sequence[Message], window: Sequence[Message]) -> bool:
-    """Whether the input ends with a question that was already stored, and has been answered."""
+    """Whether the app has resent a question that the model has already answered. `window` must have
+    been read after `inputs` were stored."""
     if not (inputs and window and inputs[-1].role == "user" and inputs[-1].message_id):
         return False
+    # A new question would be the window's last message by now.
     return bool(window[-1].role == "assistant")
 
 
 def _missing_results(last: Message) -> list[Message]:
-    """Return placeholder results for the tool calls that a failed run left unanswered. Providers
-    reject a call without a result, and the server adds placeholders only at the next append."""
+    """Return placeholder results for any tool calls in `last`, the window's final message. A failed
+    agent run can leave calls without results, which providers reject."""
+    # The server adds such placeholders too, but only at the next append.
     results = [
         Content.from_function_result(each.call_id, result=NO_RESULT)
         for each in last.contents
@@ -345,8 +364,11 @@ def _stored(message: Message) -> dict[str, Any]:
 
 
 def _split(content: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split a content item into a stored part and the fields that only the framework needs. Those
-    fields go into the metadata, where they do not count as tokens."""
+    """Convert one content block of an Agent Framework message to the store's format.
+
+    Returns the converted block, and the leftover fields that only the framework needs. The caller
+    saves those as metadata, so that they do not count as tokens.
+    """
     if content["type"] not in _FIELDS:
         kind = APPROVAL if content["type"].startswith("function_approval") else KEPT
         return {"type": kind, "content": content}, {}

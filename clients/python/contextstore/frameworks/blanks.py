@@ -1,7 +1,7 @@
-"""Adds blank messages back to a window.
+"""Puts back the blank messages that a window leaves out, because agent frameworks need them.
 
-A blank message has no content for a model, so windows leave it out. Frameworks still need some of
-them, such as an approval, a rewind or an empty answer.
+A message is blank if it has nothing for the model to read. Examples are an empty answer, or a note
+that the user approved a tool call.
 
     messages = await with_blanks(chat, await chat.window("parts", explain=True))
 """
@@ -15,12 +15,17 @@ from contextstore.core.responses import Window
 PAGE = 500
 ERASED_TEXT = "[erased]"
 _SECOND_RESULT = ("replaced", "append")
-"""How a window's explanation labels a tool result that a newer result has replaced."""
+"""The `(state, reason)` that `Window.explanation` reports for a tool result that was superseded by
+a newer result for the same call."""
 
 
 def blank_seqs(window: Window) -> list[int]:
-    """Return the seqs of the blank messages and replaced tool results after the last message that
-    compaction removed. The window must be read with `explain=True`."""
+    """Return the seqs of the recent messages that the window omits only because the model has no
+    use for them: empty messages and superseded tool results.
+
+    Recent means newer than every message that was dropped to fit the budget. The window must be
+    read with `explain=True`.
+    """
     cut = _last_lost_seq(window)
     return [
         seq
@@ -32,14 +37,18 @@ def blank_seqs(window: Window) -> list[int]:
 
 
 def _last_lost_seq(window: Window) -> int:
-    """Return the seq of the newest message that compaction removed from the window, or 0."""
+    """Return the seq of the newest message that was dropped or summarized to make the window fit,
+    or 0 if there is none."""
     lost = ("evicted", "recalled", "summarized", "unknown")
     return max((each["to_seq"] for each in window.explanation if each["state"] in lost), default=0)
 
 
 async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """Return the messages of a `parts` window with the blank messages put back in order. Dropped
-    tool results stay out, and an erased question gets a placeholder."""
+    """Return the window's messages, with the blank ones fetched from `chat` and put back in order.
+
+    A blank message, such as a tool approval, means nothing to the model but matters to agent
+    frameworks. Read the window with `chat.window("parts", explain=True)`.
+    """
     blanks = [each for each in await read(chat, blank_seqs(window)) if each["role"] != "tool"]
     messages = []
     for message in with_notes(window):
@@ -52,8 +61,8 @@ async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
 def with_notes(window: Window) -> list[JsonObject]:
     """Return the window's messages, with a placeholder for each erased or hidden question.
 
-    Claude and Gemini reject an answer without a question. The window must be read in the format
-    `parts` with `explain=True`.
+    Claude and Gemini reject an answer without a question. Read the window with
+    `chat.window("parts", explain=True)`.
     """
     erased = [
         each["from_seq"]

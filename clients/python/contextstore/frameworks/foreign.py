@@ -1,8 +1,11 @@
-"""Lets a framework read messages that another SDK wrote, by way of the OpenAI format.
+"""Lets an agent framework continue a chat that was written through a different SDK.
 
-messages = chat.window("parts").messages
-if are_foreign(messages, {"text", "tool_call", "tool_result"}):
-    messages = [from_openai(each) for each in chat.window("openai").messages]
+A framework's adapter cannot parse every SDK's messages. So when it meets unfamiliar ones, it reads
+the window again in OpenAI's format, and converts from that:
+
+    messages = chat.window("parts").messages
+    if are_foreign(messages, {"text", "tool_call", "tool_result"}):
+        messages = [from_openai(each) for each in chat.window("openai").messages]
 """
 
 import json
@@ -13,7 +16,8 @@ from contextstore.core.responses import Window
 
 
 def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
-    """Whether another SDK wrote any of the messages. `types` are this framework's part types."""
+    """Whether any of these stored messages came from a different SDK than the caller's, and so
+    needs converting. `types` are the content block types that the caller understands."""
     return any(
         "source" in message or any(part["type"] not in types for part in message["parts"])
         for message in messages
@@ -21,8 +25,11 @@ def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
 
 
 def conversation(converted: Window, stored: Window) -> list[JsonObject]:
-    """Return the messages of a window in the format `openai` without the instructions, which the
-    framework sends by itself. `stored` is the same window in the format `parts`."""
+    """Return a window's messages without the system prompt, which agent frameworks add themselves.
+
+    Both arguments are the same window. The messages come from `converted`, which is in OpenAI's
+    format. `stored` is in the store's native format, and identifies the system prompt.
+    """
     messages, instructions = converted.messages, stored.body.get("instructions")
     # If the model's format has joined the instructions with a message, that message has to stay.
     if instructions and messages and _words(messages[0]["content"]) == _words(instructions):
@@ -31,7 +38,7 @@ def conversation(converted: Window, stored: Window) -> list[JsonObject]:
 
 
 def from_openai(message: JsonObject) -> JsonObject:
-    """Convert a message from the `openai` format to the store's `parts` format."""
+    """Convert a message from OpenAI's Chat Completions format to the store's native format."""
     content = message.get("content") or []
     if message["role"] == "tool":
         if isinstance(content, list):
@@ -51,7 +58,7 @@ def _words(content: str | list[JsonObject] | None) -> list[str]:
 
 
 def to_call_part(call: JsonObject) -> JsonObject:
-    """Convert an OpenAI tool call to a stored `tool_call` part."""
+    """Convert an OpenAI tool call to a `tool_call` content block in the store's native format."""
     called = call.get("function") or call[call["type"]]
     arguments = called.get("arguments", called.get("input"))
     try:

@@ -1,11 +1,13 @@
-"""Windows for agents of LangChain, which run on LangGraph.
+"""Middleware that stores a LangChain agent's messages, and sends the model a window of them.
 
-agent = create_agent(model, middleware=[ContextStoreWindow(Store(), budget=100_000)])
-agent.invoke({"messages": [question]}, {"configurable": {"thread_id": "chat-42"}})
+    agent = create_agent(model, middleware=[ContextStoreWindow(Store(), budget=100_000)])
+    agent.invoke({"messages": [question]}, {"configurable": {"thread_id": "chat-42"}})
 
-The graph's state decides what the conversation is, and it may change anywhere, while a history only
-grows. Invariant: a window is read only from a branch that equals the given messages. Each stored
-message has a digest of the conversation up to it, so the head of a branch proves that.
+The agent's own message list is the source of truth, and the agent may edit any message in it. A
+stored history is append-only, so an edited list is stored as a new branch of the chat.
+
+A window must always come from the branch that matches the agent's list. To find that branch, each
+stored message carries a hash of the conversation up to that point.
 """
 
 import asyncio
@@ -53,44 +55,49 @@ from contextstore.policies import Policy
 from contextstore.store import PAGE, Context, Store
 
 AGAIN = "~again~"
-"""Separates a message id from a random suffix. LangChain's ids may repeat; the store's may not."""
+"""The separator between a LangChain message id and a random suffix. LangChain reuses ids, for
+example after an edit, so the suffix keeps the stored ids unique."""
 OWN_FIELD = "langgraph"
-"""The field of a message's metadata that holds `{"digest": …}`, the digest of the conversation up
-to the message. It is an object, because the console shows scalar fields under each message."""
+"""The metadata key under which each stored message has a hash of the conversation up to that point.
+The hash is used to find out how much of an agent's message list is already stored."""
 ERASED = "erased_digest"
-"""The `response_metadata` field in which a placeholder keeps the digest of the erased message that
-it replaces, so that the conversation still matches its stored branch."""
+"""When a message is erased, the agent's copy is replaced by a placeholder. This key in the
+placeholder's `response_metadata` keeps the original's hash, so that the replacement is not mistaken
+for an edit."""
 BATCH_BYTES = 2 << 20
-"""Size at which a batch is closed. One more message still fits the server's default limit."""
+"""The size after which further messages go into a separate append request. A request may overshoot
+this by one message, and still fit the server's default limit."""
 TRIES_MAX = 10
-"""Maximum attempts to read the window while other runs append to the same thread."""
+"""How often to try storing an agent's messages and reading their window. An attempt can fail if
+another agent run writes to the same chat in between."""
 BREAKPOINTS = ("cache_control", "prompt_cache_breakpoint")
-"""The fields that make a content block a cache breakpoint."""
+"""The keys that mark a content block as a prompt cache breakpoint."""
 CACHED_ON_BEDROCK = re.compile(r"claude-(?![123v]|instant)")
-"""Matches Claude 4 and later. Bedrock rejects cache points for most older models."""
+"""Matches the models for which prompt caching is turned on with Bedrock: Claude 4 and later.
+Bedrock rejects cache breakpoints for most older models."""
 
 
 class ContextStoreWindow(AgentMiddleware):
-    """Gives the model the window of the conversation, where it would get all messages of the
-    graph's state. Until the window leaves out or adds something, the model gets the graph's own
-    messages, with cache breakpoints.
+    """LangChain agent middleware that sends the model a window instead of the whole conversation.
 
-    The messages are kept in the context with the thread's id. A conversation that does not continue
-    it, as after an edit or in a sub-agent, is another branch of that context.
+    The messages are stored in the context whose id is the run's `thread_id`. If they diverge from
+    what is stored, as after an edit or in a sub-agent, they become a new branch of that context. As
+    long as the window drops and adds nothing, the model gets the agent's original messages, plus
+    prompt cache breakpoints.
 
-    The model, the system prompt, the tools and the response format are taken from each call. Put it
-    last in the list of middleware, so that it counts what the others add. In deepagents, it
-    replaces the built-in summarization.
+    The window accounts for each call's model, system prompt, tools and response format. Put this
+    middleware last, so that it also counts what other middleware adds. In deepagents, it replaces
+    the built-in summarization.
 
     Args:
         store: The client.
-        budget: Maximum size of a request in tokens; by default what the model takes, or what fits
+        budget: Maximum size of a request in tokens. The default depends on the model, or on
             Ollama's `num_ctx`.
         model: The real name of the model, if the agent knows it by an alias.
-        policy: A strategy or a stored policy, as in `Store.context`.
-        metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
-            gets the configuration of the run.
-        retention: Time without a write after which a context is purged, such as `30d`.
+        policy: The policy for the windows, as in `Store.context`.
+        metadata: Metadata for each context, such as `{"user": "42"}`, by which `Store.erase` can
+            find it. This can also be a function of the run's `RunnableConfig`.
+        retention: How long a context is kept after its last write, such as `30d`.
         cache_marks: Whether to add the prompt cache breakpoints that the model needs.
     """
 
@@ -116,7 +123,7 @@ class ContextStoreWindow(AgentMiddleware):
 
     @property
     def name(self) -> str:
-        """The name by which a framework tells middleware apart."""
+        """The name that identifies this middleware to LangChain and deepagents."""
         # Only under this name does deepagents remove its summarizer, which would read the whole
         # state, and pass the middleware on to its sub-agent. But `create_agent` rejects a repeated
         # name, and its list may have LangChain's summarizer. So the name depends on the caller.
@@ -131,27 +138,30 @@ class ContextStoreWindow(AgentMiddleware):
         instructions: str | SystemMessage | None = None,
         tools: Sequence[Any] | None = None,
     ) -> list[BaseMessage]:
-        """Return the input for the model in a node of your own graph: the instructions, and the
-        window of the messages.
+        """Store any new `messages`, and return the system prompt and window to send to the model.
+        Use this if you build your own LangGraph graph instead of calling `create_agent`.
 
             model.invoke(window.trim(state["messages"], model=model, tools=tools))
 
-        It stores the messages that are new. The model's answer is stored by the next call. `model`
-        is LangChain's chat model, and `tools` are the tools that you have bound to it. Raises
-        `ValueError` if the run has no `thread_id`."""
+        `model` is the LangChain chat model, and `tools` are the tools bound to it. The model's
+        answer is stored the next time you call `trim`. Raises `ValueError` if the run has no
+        `thread_id`.
+        """
         system = SystemMessage(instructions) if isinstance(instructions, str) else instructions
         given = convert_to_messages(messages)
         budget = _ollama_budget(model, {})
         return self._input(given, _model_name(model), budget, system, tools, self._cache_marks)
 
     def delete_thread(self, thread_id: str) -> None:
-        """Erase the context of a thread for good, and the checkpoints of a `ContextStoreSaver`."""
+        """Permanently erase a LangGraph thread: its stored chat, and any checkpoints that
+        `ContextStoreSaver` has saved for it."""
         ContextStoreSaver(self._store).delete_thread(thread_id)
         self._store.context(str(thread_id)).delete(purge=True)
 
     def before_agent(self, state: AgentState, runtime: Any) -> dict[str, Any] | None:
-        """Replace erased messages in the graph's state with placeholders. Tools and other
-        middleware read the state, and may send it to a model for a summary."""
+        """Replace the agent's own copies of messages that were erased from the store with
+        placeholders. Otherwise a tool or other middleware could still send the erased text to a
+        model."""
         erased = _erased_ids(self._store, _thread_id())
         notes = [
             _note_for(each)
@@ -229,7 +239,8 @@ class ContextStoreWindow(AgentMiddleware):
         cache_marks: bool,
         skills: Container[str] = (),
     ) -> list[BaseMessage]:
-        """Store the new messages, and return the window with the system message."""
+        """Store the messages in `given` that are not stored yet, and return what to send to the
+        model: the system message, followed by the window."""
         if not given:
             return [system] if system else []
         chat = self._chat(
@@ -277,8 +288,8 @@ def _model_name(model: Any) -> str | None:
 
 
 def _ollama_budget(model: Any, settings: Mapping[str, Any]) -> int | None:
-    """Return the budget for Ollama's `num_ctx`, if it is set. Ollama truncates a longer request
-    without an error."""
+    """Return a token budget that fits Ollama's context size (`num_ctx`) and leaves room for the
+    answer, or None if no size is set. Ollama silently truncates requests that are too long."""
     own = {name: getattr(model, name, None) for name in ("num_ctx", "num_predict")}
     options = settings.get("options") or own
     if not (context_tokens := options.get("num_ctx")):
@@ -295,14 +306,15 @@ def _instructions(system: SystemMessage) -> str | list[Any]:
 
 
 def _has_cache_point(message: BaseMessage | None) -> bool:
-    """Whether a message has a cache breakpoint in Bedrock's form."""
+    """Whether a message contains a `cachePoint` block, which is Bedrock's prompt cache
+    breakpoint."""
     blocks = message.content if message and isinstance(message.content, list) else []
     return any(isinstance(each, dict) and "cachePoint" in each for each in blocks)
 
 
 def _system_message(original: SystemMessage, content: Any) -> SystemMessage:
-    """Return the system message with the window's content, such as a cache breakpoint. If the
-    window has only joined its text blocks, return the original."""
+    """Return a copy of the system message `original` with new `content`, such as the same text with
+    a cache breakpoint. If the content is equivalent, return `original` itself."""
     given = _instructions(original)
     text = given if isinstance(given, str) else "\n\n".join(block["text"] for block in given)
     is_unchanged = content in (text, given)
@@ -319,7 +331,8 @@ def _definition(tool: Any) -> Any:
 
 
 def _output_tools(response_format: Any) -> list[JsonObject]:
-    """Return the schemas of a structured response as tools, so that their tokens are counted."""
+    """Express the schemas for an agent's structured output as tool definitions, so that they count
+    against the token budget."""
     if response_format is None:
         return []
     if isinstance(response_format, ToolStrategy):
@@ -338,7 +351,8 @@ def _output_tools(response_format: Any) -> list[JsonObject]:
 
 
 def _erased_ids(store: Store, thread_id: str) -> set[str]:
-    """Return the LangChain ids of the erased messages on the active branch."""
+    """Return the LangChain ids of the messages in a thread's current conversation that have been
+    erased from the store."""
     chat = store.context(thread_id)
     try:
         # Unlike `chat.window`, a GET leaves the settings of the last call in place.
@@ -373,8 +387,11 @@ def _save(
     skills: Container[str],
     create: bool | None = None,
 ) -> tuple[int, int]:
-    """Make these messages the active branch, and append those that are new. Returns the seq of the
-    last one, and the version of the window after it."""
+    """Make the stored chat match the agent's `messages`, by appending new ones or by branching
+    where they differ. Returns the last message's seq and the window's new version number.
+
+    `skills` are the paths of the agent's skill files, used to tag the messages that load them.
+    """
     stored = _stored(messages, skills)
     lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
     append = partial(chat.append, create=create)
@@ -402,7 +419,8 @@ def _save(
 
 
 def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[JsonObject]:
-    """Convert messages to JSON for an append, each with a digest of the conversation up to it."""
+    """Convert LangChain messages to JSON for storing. Each gets a hash of the conversation up to
+    that point, by which later calls recognize what is already stored."""
     stored, ids, digest = [], set(), blake2b(digest_size=16)
     calls: dict[str, JsonObject] = {}
     for message in messages:
@@ -416,6 +434,8 @@ def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[Jso
         ids.add(data["id"])
         digest.update((message.response_metadata.get(ERASED) or _digest(data)).encode())
         data |= _readable_fields(message)
+        # The hash is nested in an object, because the console shows scalar fields under each
+        # message.
         own = {OWN_FIELD: {"digest": digest.hexdigest()}}
         data["metadata"] = {
             **_origin(message, calls, skills),
@@ -427,12 +447,13 @@ def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[Jso
 
 
 def _readable_fields(message: BaseMessage) -> JsonObject:
-    """Return replacements for the fields that the server would reject or overlook: blocks without
-    a type, and calls that are only in the content."""
+    """Return normalized `content` and `tool_calls` fields for a LangChain message, so that the
+    server can parse it. For example, content blocks without a `type` are given one."""
     if isinstance(message.content, str) or isinstance(message, ToolMessage):
         return {}
     kept = (each for each in message.content if isinstance(each, str) or [*each] != ["cachePoint"])
     fields: JsonObject = {"content": [*map(_typed, kept)]}
+    # The server would overlook tool calls that appear only in the content.
     if isinstance(message, AIMessage) and not (message.tool_calls or message.invalid_tool_calls):
         for block in message.content:
             match block:
@@ -443,7 +464,8 @@ def _readable_fields(message: BaseMessage) -> JsonObject:
 
 
 def _typed(block: Any) -> Any:
-    """Convert a block without a type, such as Bedrock's, to one of LangChain's standard blocks."""
+    """Convert a content block that has no `type` key, as in Bedrock's format, to a standard
+    LangChain block. Other blocks are returned unchanged."""
     match block:
         case str() | {"type": str()}:
             return block
@@ -462,8 +484,11 @@ def _typed(block: Any) -> Any:
 def _origin(
     message: BaseMessage, calls: Mapping[str, JsonObject], skills: Container[str]
 ) -> JsonObject:
-    """Return what LangChain and deepagents know about the origin of a message, as metadata for
-    compaction. `calls` are the earlier tool calls by id."""
+    """Return metadata that flags special messages, such as a rejected tool call, a summary or a
+    loaded skill. The policy uses it to decide what to keep in the window.
+
+    `calls` maps ids to the earlier tool calls. `skills` are the paths of the agent's skill files.
+    """
     extra = message.additional_kwargs
     source = extra.get("lc_source")
     if source == "hitl_interrupt_decision":  # A person rejected the call, or answered in its place.
@@ -483,7 +508,8 @@ def _origin(
 
 
 def _skills(state: Mapping[str, Any]) -> set[str]:
-    """The paths of the skills that deepagents offers to the model."""
+    """Return the paths of the skill files (instructions that a model can load on demand) listed in
+    the state of a deepagents agent."""
     return {each["path"] for each in state.get("skills_metadata") or ()}
 
 
@@ -499,7 +525,8 @@ def _digest(data: JsonObject) -> str:
 
 
 def _digest_in(message: Mapping[str, Any]) -> str:
-    """Return the conversation digest in a message's metadata, or "" if another client wrote it."""
+    """Return the hash of the conversation up to this stored message, which this adapter saves in
+    its metadata. Returns "" for a message that was written some other way."""
     own = message["metadata"].get(OWN_FIELD)
     return str(own.get("digest")) if isinstance(own, dict) else ""
 
@@ -512,10 +539,13 @@ def _with_new_id(message: JsonObject) -> JsonObject:
 def _longest_prefix(
     chat: Context, lengths: Mapping[str, int]
 ) -> tuple[int, int, dict[tuple[int, str], int]]:
-    """Find the longest prefix of a conversation that is already stored.
+    """Find out how many of an agent's messages, counted from the start, are already stored.
 
-    `lengths` maps the digest of each prefix to its number of messages. Returns the prefix's last
-    seq, its length, and the seqs of newer erased messages by parent and id.
+    `lengths` maps the hash of the first N messages to N, for every N. Returns a tuple of:
+
+    - the seq of the last matching message, or 0;
+    - the number of matching messages;
+    - the erased messages stored after it, as `{(preceding message's seq, id): seq}`.
     """
     # A message is newer than its parent, so the newest match is the longest. Usually that is the
     # last message, so the first page has only one.
@@ -537,7 +567,8 @@ def _longest_prefix(
 def _batches(
     messages: Sequence[JsonObject], erased_ids: Container[str]
 ) -> Iterator[list[JsonObject] | str]:
-    """Yield the messages in batches to append. For an erased message, yield only its id."""
+    """Split messages into batches that each fit one append request. A message in `erased_ids` must
+    not be stored again, so its id is yielded alone in its place."""
     batch: list[JsonObject] = []
     size = 0
     for message in messages:
@@ -555,7 +586,8 @@ def _batches(
 
 
 def _branch(window: Window) -> list[int]:
-    """Return all seqs on the window's branch. The window must be read with `explain=True`."""
+    """Return the seqs of the whole conversation that a window was made from, including dropped
+    messages but not versions replaced by an edit. The window must be read with `explain=True`."""
     return _seqs(each for each in window.explanation if each["state"] != "other_branch")
 
 
@@ -564,8 +596,9 @@ def _seqs(ranges: Iterable[JsonObject]) -> list[int]:
 
 
 def _is_untouched(chat: Context, window: Window) -> bool:
-    """Whether a window differs from its branch only by repairs and conversions, which are
-    LangChain's business."""
+    """Whether the window is still the whole conversation, with nothing dropped, shortened or added
+    by the policy. If so, the agent's original messages can be sent instead."""
+    # Format conversions and repairs of invalid chats do not count: those are left to LangChain.
     has_too_many_files = any(each["code"] == "media_over_limit" for each in window.omitted)
     if has_too_many_files or stale_seqs(window) or any(map(is_compressed, window.explanation)):
         return False
@@ -590,7 +623,8 @@ def _is_untouched(chat: Context, window: Window) -> bool:
 
 
 def _with_breakpoints_of(shown: list[BaseMessage], own: list[BaseMessage]) -> list[BaseMessage]:
-    """Return the graph's messages with the cache breakpoints that the window has added."""
+    """Return the agent's original messages (`own`), with the prompt cache breakpoints copied over
+    from the window's messages (`shown`)."""
     marked = list(own)
     marked_by_app = {(each.type, each.id) for each in own if _breakpoint(each)}
     for position, message in enumerate(shown):
@@ -623,7 +657,8 @@ def _blocks(message: BaseMessage) -> list[JsonObject]:
 
 
 def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessage]:
-    """Return the window's messages. Each unchanged message is the graph's own object."""
+    """Convert the window's messages to LangChain objects. For a message that the window has not
+    changed, the original object from `given` is reused."""
     by_id = {each.id: each for each in given}
     messages = []
     for message in messages_from_dict(window.messages):
@@ -642,8 +677,8 @@ def _sent_fields(message: BaseMessage) -> JsonObject:
 def _with_system(
     window: Window, messages: list[BaseMessage], system: SystemMessage | None
 ) -> list[BaseMessage]:
-    """Return the messages with the call's system message first. If the window already begins with
-    the instructions, its version of their content is used."""
+    """Return the window's `messages` with the agent's `system` message at the front, without
+    duplicating a system prompt that the window already contains."""
     if system is None:
         return messages
     # The window lacks blank instructions, and those that another run has changed since its version.

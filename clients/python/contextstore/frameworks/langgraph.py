@@ -1,11 +1,13 @@
-"""A checkpointer of LangGraph.
+"""Saves LangGraph's checkpoints (snapshots of a graph's state) in Context Store.
 
-graph = builder.compile(checkpointer=ContextStoreSaver(Store()))
+    graph = builder.compile(checkpointer=ContextStoreSaver(Store()))
 
-LangGraph saves in the background, so the writes of a checkpoint may arrive before it, and even
-before its ancestors. Invariant: the first record of a checkpoint, be it the checkpoint or a task's
-writes, is the only one with a message id. A reader that goes back from the newest record has all
-writes when it meets that id.
+A checkpoint is stored as several messages: one for the snapshot, and one for the output of each
+task that ran from it. LangGraph saves these in the background, so they can arrive in any order,
+even before earlier checkpoints.
+
+Only the first of a checkpoint's messages to arrive gets a message id. Readers scan from newest to
+oldest, so on reaching that id they know that they have the whole checkpoint.
 """
 
 import asyncio
@@ -46,49 +48,56 @@ from contextstore.policies import Policy
 from contextstore.store import Context, Store
 
 MARK = {"langgraph": "checkpoints", "memory": False}
-"""The metadata that marks a context as checkpoint storage, and keeps other chats from recalling
-it."""
+"""The metadata of a context that holds LangGraph checkpoints rather than a chat. `memory: False`
+keeps its content from being quoted in the user's chats."""
 THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
-"""Matches the leading characters of a thread id that are valid in a context id."""
+"""Matches the start of a LangGraph thread id, up to the first character that a context id may not
+contain. The match begins the ids of the contexts that hold the thread's checkpoints."""
 FIRST_PAGE = 10
-"""Size of the first page when looking for a checkpoint. It is small, as a record can be a
-megabyte."""
+"""How many stored messages to fetch in the first request when looking for a LangGraph checkpoint.
+It is small, because each of them can be a megabyte."""
 PAGE_MAX = 500
-"""Maximum number of records in a page. Each page is four times as large as the one before."""
+"""The maximum number of stored messages to fetch per request when reading LangGraph checkpoints."""
 THREADS_MAX = 10_000
-"""Maximum number of threads for which a checkpointer remembers the large values already stored."""
+"""The maximum number of LangGraph threads for which the checkpointer remembers what it has already
+uploaded. Beyond this, that cache is emptied."""
+# The type of the content block that stores a checkpoint, or the output of one task.
 RECORD = "data-langgraph"
 VALUE = "data-langgraph-value"
-"""The part types: `RECORD` for a checkpoint or a task's writes, `VALUE` for a large value."""
+"""The type of the content block that stores a large value from a graph's state, such as an image.
+Such a value is stored once, instead of in every checkpoint."""
 _OF_FORKS = {"forked_from", "forked_at_seq"}
-"""Metadata fields that describe a fork. They are not copied to the contexts with its
-checkpoints."""
+"""The metadata keys that the server sets on a forked chat. They are skipped when a chat's metadata
+is copied to the contexts that hold its LangGraph checkpoints."""
 
 Record: TypeAlias = dict[str, Any]
 Packed: TypeAlias = list[Any]
-"""A serialized value as `[type name, compressed data in base64, cuts]`. Each cut is the position
-and id of a large value that is stored separately."""
+"""A LangGraph value serialized for storage, as `[encoding name, compressed data in base64,
+references]`. Large strings are cut out of the data and stored separately, and `references` has an
+`[offset, id]` pair for each."""
 Unpack: TypeAlias = Callable[[Packed], Any]
 
 
 class ContextStoreSaver(BaseCheckpointSaver):
-    """Keeps a thread as one context, and another one for each namespace of a subgraph. Each
-    checkpoint and each task's writes are one message. A large value in them, such as a picture, is
-    a message of its own, once for the whole thread.
+    """A LangGraph checkpointer that saves a graph's state in Context Store.
 
-    These messages never reach a model. All checkpoints stay until `delete_thread`. The latest one
-    is the one that was saved last. `DeltaChannel` is supported, `TranscriptChannel` is not.
+    Each thread gets one context for its checkpoints, plus one per subgraph namespace. The
+    checkpoints are stored as messages that are never sent to a model. A large value in the state,
+    such as an image, is stored only once per thread.
 
-    An erasure that finds the context with the thread's id also removes the checkpoints: their ids
-    begin with the thread's id, and each checkpoint copies that context's metadata to them.
+    Checkpoints are kept until you call `delete_thread`. The one saved last counts as the latest.
+    LangGraph's `DeltaChannel` is supported, but `TranscriptChannel` is not.
+
+    If `Store.erase` matches the chat whose id is the thread id, it erases the checkpoints too. That
+    works because their contexts have the chat's id as a prefix, and a copy of its metadata.
 
     Args:
         store: The client.
-        policy: The name of a policy. Only its retention matters here.
-        metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
-            gets the configuration of the run.
-        retention: Time without a write after which a context is purged, such as `30d`.
-        serde: The serializer of checkpoints; by default LangGraph's.
+        policy: The name of a policy. Only its retention period matters here.
+        metadata: Metadata for each context, such as `{"user": "42"}`, by which `Store.erase` can
+            find it. This can also be a function of the run's `RunnableConfig`.
+        retention: How long a context is kept after its last write, such as `30d`.
+        serde: The serializer for checkpoints. The default is LangGraph's.
     """
 
     @checked_keywords
@@ -182,8 +191,13 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def get_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
-        """Return the writes of a checkpoint's ancestors, back to each channel's snapshot. This
-        takes one pass, whereas the inherited method searches again for each ancestor."""
+        """Return the data needed to rebuild state fields that LangGraph saves as deltas. For each
+        field in `channels`, that is its last full value before the checkpoint, and the updates
+        since.
+
+        This override reads the history once, whereas the base class searches it again for every
+        earlier checkpoint.
+        """
         histories: dict[str, DeltaChannelHistory] = {name: {"writes": []} for name in channels}
         unseeded, unpack = set(channels), self._reader(_location(config)[0])
         lineage = self._lineage(*_location(config), get_checkpoint_id(config), PAGE_MAX)
@@ -248,8 +262,9 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _add(
         self, config: RunnableConfig, context: Context, values: Mapping[str, bytes], record: Record
     ) -> None:
-        """Append a checkpoint or a task's writes, after the large values that the record refers
-        to."""
+        """Store `record`, a serialized LangGraph checkpoint or task output, creating its context if
+        necessary. `values` are the large strings that it refers to by id, which are stored
+        first."""
         thread_id, namespace = _location(config)
         try:
             self._add_values(thread_id, values)
@@ -262,7 +277,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
             self._append_record(self._configured(config, namespace), record)
 
     def _add_values(self, thread_id: str, values: Mapping[str, bytes]) -> None:
-        """Append the large values that are not stored yet to the thread's root namespace."""
+        """Upload large values from a graph's state, such as images, skipping those already stored
+        for this thread. `values` is keyed by the ids that checkpoints use to refer to them."""
         root, known = self._context(thread_id, ""), self._known(thread_id)
         for id, value in values.items():
             with known.lock:  # LangGraph saves a checkpoint and its writes at the same time.
@@ -295,7 +311,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         self._store._run(context._calls.append([message], create=False))
 
     def _create(self, config: RunnableConfig, namespace: str) -> None:
-        """Create the context of a namespace, unless it exists."""
+        """Create the context that holds a thread's checkpoints, unless it exists. `namespace` names
+        the subgraph, or is "" for the main graph."""
         thread_id = _location(config)[0]
         context, known = self._context(thread_id, namespace), self._known(thread_id)
         with known.lock:
@@ -309,8 +326,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 known.value_ids.clear()
 
     def _create_thread(self, config: RunnableConfig) -> None:
-        """Create the context for the thread's messages, unless it exists. An erasure can then find
-        it even if only the checkpointer was given the user's metadata."""
+        """Create the context for a LangGraph thread's chat messages, unless it exists.
+
+        It gets the checkpointer's metadata, such as the user's id. Erasing that user then finds the
+        chat, even if the app passed the metadata nowhere else.
+        """
         thread = self._store.context(str(_location(config)[0]))
         with suppress(InvalidRequest):  # No context can have the id of this thread.
             try:
@@ -320,11 +340,12 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 self._store.context(thread.id, metadata=given).update(retention=self._retention)
 
     def _copy_metadata(self, thread_id: str) -> None:
-        """Copy the metadata of the thread's context to its checkpoint contexts, so that erasing a
-        user finds both. The app may set that metadata after the first checkpoint."""
+        """Copy a chat's metadata, such as its user's id, to the contexts that hold its LangGraph
+        checkpoints. Erasing that user's data then removes the checkpoints too."""
         known = self._known(thread_id)
         if known.own_fields is None:
             return
+        # Read it again each time, because the app may set it after the first checkpoint.
         try:
             metadata = self._store.context(str(thread_id)).info().metadata
         except (InvalidRequest, NotFound):  # No context has the id of this thread.
@@ -343,7 +364,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 known.copied = fields
 
     def _locations(self, config: RunnableConfig | None) -> Sequence[tuple[str, str]]:
-        """Return the (thread id, namespace) pairs that `list` must search for this config."""
+        """Return the `(thread id, subgraph namespace)` pairs whose checkpoints `config` selects. A
+        `config` of None selects all of them."""
         if config is not None and config["configurable"].get("checkpoint_ns") is not None:
             return [_location(config)]
         prefix = "" if config is None else _prefix(_location(config)[0])
@@ -354,8 +376,10 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _lineage(
         self, thread_id: str, namespace: str, wanted: str | None, first_page: int
     ) -> Iterator["_Saved"]:
-        """Yield the checkpoint `wanted` (by default the latest), and then its ancestors. One pass
-        is enough, because LangGraph saves a parent before its child."""
+        """Yield the checkpoint with the id `wanted`, then its parent, its grandparent and so on. If
+        `wanted` is None, start at the latest. `first_page` is the size of the first page to
+        fetch."""
+        # One pass is enough, because LangGraph saves a parent before its child.
         for saved in self._checkpoints(thread_id, namespace, first_page):
             if not wanted or wanted == saved.record["id"]:
                 yield saved
@@ -364,7 +388,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                     return
 
     def _checkpoints(self, thread_id: str, namespace: str, first_page: int) -> Iterator["_Saved"]:
-        """The checkpoints with all their writes, newest first."""
+        """Yield a LangGraph thread's checkpoints, newest first, each with the outputs of the tasks
+        that ran from it. `first_page` is the size of the first page to fetch."""
         by_id: defaultdict[str, _Saved] = defaultdict(_Saved)
         waiting: deque[_Saved] = deque()
         for message in _newest_first(self._context(thread_id, namespace), first_page):
@@ -398,7 +423,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         return self._store.context(_prefix(thread_id) + _digest(namespace))
 
     def _configured(self, config: RunnableConfig, namespace: str) -> Context:
-        """Return a namespace's context with the checkpointer's policy, metadata and retention."""
+        """Return a handle for the context that holds a thread's checkpoints, set up with this
+        checkpointer's policy, metadata and retention. `namespace` names the subgraph, if any."""
         return self._store.context(
             self._context(_location(config)[0], namespace).id,
             policy=self._policy,
@@ -411,7 +437,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         return metadata_for(self._metadata, config) | MARK | location
 
     def _packed(self, value: Any, values: dict[str, bytes]) -> Packed:
-        """Serialize and compress a value. Large values inside it are moved to `values`, by id."""
+        """Serialize and compress `value` for storage. Large strings inside it, such as images, are
+        replaced by ids and added to the dictionary `values`, for the caller to store separately."""
         kind, data = self.serde.dumps_typed(value)
         rest, cuts = large_values.cut_out(data) if kind == "msgpack" else (data, [])
         places = []
@@ -422,7 +449,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         return [kind, b64encode(zlib.compress(rest)).decode(), places]
 
     def _reader(self, thread_id: str) -> Unpack:
-        """Return a function that deserializes stored values, fetching each large value once."""
+        """Return a function that deserializes a thread's stored checkpoint data. Large values such
+        as images are stored separately, so the function fetches and caches them as needed."""
         root, known = self._context(thread_id, ""), self._known(thread_id)
 
         @cache
@@ -445,30 +473,36 @@ class _Thread:
     """The checkpointer's cached state for one LangGraph thread."""
 
     value_ids: set[str] = field(default_factory=set)
-    """The ids of the large values that are already stored."""
+    """The ids of the large values in the graph's state, such as images, that are already stored and
+    need not be uploaded again."""
     own_fields: set[str] | None = None
-    """The metadata keys that the checkpointer sets itself; None before a run's first checkpoint."""
+    """The metadata keys that the checkpointer itself sets on its contexts. Metadata copied from the
+    chat must not overwrite them. None until a run saves its first checkpoint."""
     copied: dict[str, Any] = field(default_factory=dict)
-    """The metadata last copied from the thread's context to its checkpoint contexts."""
+    """The chat's metadata, as last copied to the contexts that hold its checkpoints. It is kept so
+    that the copy can be skipped if nothing has changed."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
 
 @dataclass(slots=True)
 class _Saved:
-    """A checkpoint and the writes of its tasks, collected while reading the history backwards."""
+    """A LangGraph checkpoint read from the store, together with the outputs of the graph tasks that
+    ran from it."""
 
     record: Record = field(default_factory=dict)
     tasks: list[Record] = field(default_factory=list)
-    """The records with writes, newest first."""
+    """The stored outputs of the graph tasks that ran from this checkpoint, newest first."""
     is_complete: bool = False
 
     def pending_writes(self) -> list[tuple[str, str, Packed]]:
-        """Return the writes as (task, channel, value), in LangGraph's order. If a task repeats a
-        write index, the first write wins. For negative indexes, such as errors, the last wins."""
+        """Return the state updates made by the graph tasks that ran from this checkpoint. Each is
+        `(task id, state field, serialized value)`, in the order that LangGraph expects."""
         found: dict[tuple[str, int], tuple[Any, tuple[str, str, Packed]]] = {}
         for each in reversed(self.tasks):
             task = each["task"]
             for number, channel, value in each["writes"]:
+                # If a task repeats a write index, the first write wins. For negative indexes, which
+                # stand for special writes such as errors, the last one wins.
                 if number < 0 or (task, number) not in found:
                     order = writes_sort_key(each["path"], task, number)
                     found[task, number] = order, (task, channel, value)
@@ -490,8 +524,8 @@ def _newest_first(context: Context, limit: int) -> Iterator[dict[str, Any]]:
 
 
 def _prefix(thread_id: str) -> str:
-    """Return the id prefix of a thread's checkpoint contexts. The server leaves ids with
-    `~langgraph:` out of its lists of chats."""
+    """Return the common id prefix of all contexts that hold a LangGraph thread's checkpoints. It
+    contains `~langgraph:`, which tells the server not to list them as chats."""
     # Some apps pass a UUID object as the thread id.
     start = THREAD_ID_START.findall(str(thread_id))[0]
     return f"{start}~langgraph:{_digest(str(thread_id))}:"
@@ -502,7 +536,8 @@ def _digest(text: str) -> str:
 
 
 def _location(config: RunnableConfig) -> tuple[str, str]:
-    """The thread and the namespace of a configuration."""
+    """Return the thread id and the subgraph namespace from a LangGraph config. The main graph's
+    namespace is ""."""
     given = config["configurable"]
     return given["thread_id"], given.get("checkpoint_ns", "")
 

@@ -1,9 +1,10 @@
-"""Cuts the large values, such as pictures, out of what LangGraph's serializer has written.
+"""Splits large values, such as images, out of serialized LangGraph checkpoints.
 
-rest, cuts = cut_out(data)
-assert put_back(rest, cuts) == data
+    rest, cuts = cut_out(data)
+    assert put_back(rest, cuts) == data
 
-Each checkpoint has the whole state. With the large values apart, each of them is stored once.
+Every checkpoint contains the graph's whole state, so an image would otherwise be stored again with
+each one.
 """
 
 import re
@@ -20,8 +21,12 @@ _DATA_URL = re.compile(rb"data:[ -+\--~]{0,200},")
 
 
 def cut_out(data: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
-    """Remove long strings and byte strings from MessagePack data. Returns the remainder, and each
-    removed value with its position in it. Other data, such as encrypted data, stays whole."""
+    """Cut long strings and byte strings out of MessagePack data, so that they can be stored
+    separately.
+
+    Returns the remaining bytes, and an `(offset in those bytes, value)` pair for each cut. Data
+    that is not MessagePack, such as encrypted data, is returned uncut.
+    """
     rest, cuts, end = bytearray(), [], 0
     with suppress(ValueError):
         for value in _large_values(_decoded(data)) if len(data) >= LARGE_BYTES_MIN else ():
@@ -33,7 +38,8 @@ def cut_out(data: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
 
 
 def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
-    """Reinsert the values that `cut_out` removed, and return the original data."""
+    """Undo `cut_out`: insert each `(offset, value)` of `cuts` into `rest`, and return the original
+    bytes."""
     pieces, end = [], 0
     for position, value in cuts:
         pieces += [rest[end:position], value]
@@ -42,11 +48,13 @@ def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
 
 
 def to_json(value: bytes) -> dict[str, str]:
-    """Encode a large value for storage in a message. Base64 is left uncompressed, so that the node
-    stores the same file as for the chat message with that picture."""
+    """Encode a large value from a LangGraph checkpoint as a JSON object, compressing it unless it
+    is base64 text."""
     header = _DATA_URL.match(value)
     content = value[header.end() if header else 0 :]
     with suppress(ValueError):
+        # Base64 stays as it is, so that the node can share one file between this value and the chat
+        # message with the same image.
         if b64encode(b64decode(content)) == content:
             return {"text": value.decode()}
     return {"zlib": b64encode(zlib.compress(value)).decode()}

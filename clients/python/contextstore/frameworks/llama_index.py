@@ -1,4 +1,4 @@
-"""The memory of LlamaIndex's agents and chat engines.
+"""Stores the chat memory of LlamaIndex agents and chat engines in Context Store.
 
 memory = ContextStoreMemory("chat-42", Store(), budget=100_000)
 agent = ContextStoreAgent(llm=llm, system_prompt=instructions, tools=tools)
@@ -34,11 +34,15 @@ from contextstore.policies import Policy
 from contextstore.store import Context, Store
 
 OTHER = "llamaindex"
-"""The type of parts that only LlamaIndex knows."""
+"""The `type` under which a LlamaIndex content block is stored if the store has no equivalent for
+it."""
 TYPES = {"text", "tool_call", "tool_result", "image_url", OTHER}
 KEPT = "additional_kwargs"
 USAGE = "contextstore_usage"
-"""The key in `additional_kwargs` that carries the usage of an answer until it is stored."""
+"""The key in a LlamaIndex message's `additional_kwargs` through which the agent passes an answer's
+token usage to the memory that stores it."""
+# Matches the texts that the store generates for a window: quotes of old messages, and lists of
+# details from dropped ones.
 _BLOCK_TEXT = re.compile(
     r"<recalled>\n[^\n]*\n\d.*\n</recalled>"
     r"|\[Values from earlier messages, for reference]\n.+"
@@ -49,20 +53,22 @@ _BLOCK: TypeAdapter[Any] = TypeAdapter(ContentBlock)
 
 
 class ContextStoreMemory(BaseMemory):
-    """One conversation. An agent gets its window, which fits the budget and keeps each tool call
-    with its result. `set` begins a new branch; the history keeps all messages.
+    """A LlamaIndex memory that stores a whole chat as a context, and gives the agent only the
+    window.
 
-    Use it with `ContextStoreAgent`. Other agents and chat engines do not show a memory their
-    instructions, their tools or the tool results of the current run, so these are not counted.
+    The window fits the token budget, and keeps each tool call with its result. Use this memory with
+    `ContextStoreAgent`. With other agents and chat engines, the budget cannot account for the
+    system prompt, the tools or the current run's tool results.
 
     Args:
         chat_id: The id of the context.
         store: The client.
-        budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window. `ContextStoreAgent` names its own by default.
-        policy: A strategy or a stored policy, as in `Store.context`.
-        metadata: Metadata of the context, such as the user by whom `erase` finds it.
-        retention: Time without a write after which a context is purged, such as `30d`.
+        budget: Maximum size of the window in tokens. The default depends on the model.
+        model: The model that gets the window. With `ContextStoreAgent`, the default is the agent's.
+        policy: The policy for the window, as in `Store.context`.
+        metadata: Metadata for the context, such as `{"user": "42"}`, by which `Store.erase` can
+            find it.
+        retention: How long the context is kept after its last write, such as `30d`.
     """
 
     _context: CalledContext = PrivateAttr()
@@ -104,13 +110,16 @@ class ContextStoreMemory(BaseMemory):
         self.put_messages([message])
 
     def put_messages(self, messages: list[ChatMessage]) -> None:
-        """Append messages, all or none."""
+        """Append messages to the chat in one atomic write."""
         if messages:
             self._context.latest().append([_stored(each) for each in messages])
 
     def set(self, messages: list[ChatMessage]) -> None:
-        """Make these messages the conversation. If they continue the window, only the new ones are
-        appended. Otherwise they become a new branch."""
+        """Replace the conversation with `messages`. An empty list erases the chat.
+
+        If they begin with the current window, only the rest is appended. Otherwise the conversation
+        starts over, and the old messages remain in the history as a separate branch.
+        """
         present, messages = _without_blocks(self.get()), _without_blocks(messages)
         if not messages:
             self.reset()
@@ -124,7 +133,8 @@ class ContextStoreMemory(BaseMemory):
         self._context.plain.delete(purge=True)
 
     def _fit_to(self, model: str, instructions: str, tools: Any) -> list[ChatMessage] | None:
-        """Fit the window to a call of the model. Returns its messages if they have changed."""
+        """Refit the window for an upcoming call with this model, system prompt and tools. Returns
+        the window's messages if that changed them, or None if it did not."""
         earlier = self._context.latest()
         chat = self._context.for_call(model, instructions, tools)
         if chat is earlier:
@@ -134,11 +144,13 @@ class ContextStoreMemory(BaseMemory):
 
 
 class ContextStoreAgent(FunctionAgent):
-    """A `FunctionAgent` whose every call of the model fits the budget of its `ContextStoreMemory`.
+    """A LlamaIndex `FunctionAgent` that keeps every model call within the token budget.
 
-    `FunctionAgent` keeps the tool calls of a run out of its memory until the run ends. This agent
-    stores each step with its usage, and has the window count its system prompt and tools. It takes
-    the same arguments, and raises `TypeError` if it is run with another memory.
+    A plain `FunctionAgent` writes its tool calls to memory only when a run ends, so a long run can
+    outgrow the budget. This one stores each step immediately, with its token usage, and also counts
+    its system prompt and tools.
+
+    It takes the same arguments. Run it with a `ContextStoreMemory`, or it raises `TypeError`.
     """
 
     async def take_step(
@@ -184,8 +196,8 @@ def _read_window(chat: Context) -> list[ChatMessage]:
 
 
 def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
-    """Drop the messages that the store added to the window, such as recalled messages and the list
-    of identifiers. They must not be written back to the history."""
+    """Filter out the messages that the store generated for the window, such as quotes of old
+    messages, so that they are not saved as part of the chat."""
     return [
         each
         for each in messages

@@ -1,4 +1,5 @@
-"""The `metadata` argument of adapters that serve many users: a fixed mapping, or a function."""
+"""Handles the `metadata` argument of the framework adapters. One adapter can serve many users, so
+the argument may be a function that computes each chat's metadata."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias, TypeVar

@@ -1,5 +1,7 @@
-"""Sends the model, the instructions and the tools of a framework's call with each request, so that
-the window counts them. They are not saved, because several agents may share a context.
+"""Helps framework adapters fit a window to the model call that an agent is about to make.
+
+The window depends on that call's model, system prompt and tools. These are sent with each request
+instead of being saved on the context, because several agents may share one context.
 
     context = AsyncCalledContext(store, "chat-42", budget=100_000)
     window = await context.for_call(model, instructions, tools).window("parts", explain=True)
@@ -20,21 +22,24 @@ ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
 class _Calls(Generic[ContextT]):
-    """Remembers the settings of the latest model call, for both the sync and the async client."""
+    """Remembers the model, system prompt and tools of an agent's latest model call, so that later
+    requests to the context use the same ones. This is the base of a sync and an async class."""
 
     def __init__(self, open: Callable[..., ContextT], settings: JsonObject) -> None:
         self._open: Callable[..., ContextT] = partial(open, **settings)
         self._model = settings.get("model")
         self.plain: ContextT = self._open()
-        """The context with only the app's settings, for requests that involve no window."""
+        """A handle for the context without any model call's system prompt or tools. Use it for
+        requests that do not involve the window, such as deleting the chat."""
         self._latest: ContextT | None = None
         self._call: JsonObject = {}
 
     def for_call(self, model: str | None, instructions: Any, tools: Any) -> ContextT:
-        """Return the context configured for a model call, and remember it as the latest.
+        """Return a handle for the context whose windows fit a call with this model, system prompt
+        and tools. If they are the same as last time, the same handle is returned.
 
-        Unchanged settings return the same object. Pass "" and [] for no instructions and no tools,
-        so that the policy's are not counted instead.
+        Pass "" for no system prompt and [] for no tools. With None, the policy's defaults would
+        apply.
         """
         call = {"model": self._model or model, "instructions": instructions, "tools": tools}
         if self._latest is None or call != self._call:
@@ -42,7 +47,8 @@ class _Calls(Generic[ContextT]):
         return self._latest
 
     def _resume(self, window: JsonObject) -> ContextT:
-        """Recover the previous call's model, instructions and tools from the stored window."""
+        """Return a handle for the context that keeps using the model, system prompt and tools found
+        in `window`. This picks up where an earlier run or another process left off."""
         if self._latest is None:  # A call may have begun while the window was read.
             instructions, tools = window.get("instructions", ""), window.get("tools", [])
             if instructions or tools:
@@ -52,23 +58,25 @@ class _Calls(Generic[ContextT]):
 
 
 class AsyncCalledContext(_Calls[AsyncContext]):
-    """A context with the settings of the latest call of the model.
+    """Wraps a context, and remembers the model, system prompt and tools of an agent's latest call.
 
-    A change of settings rewrites the window. So the reads and appends between two calls must have
-    the same settings as the call before them, even if another process made that call.
+    The server rebuilds the window whenever these settings change. To avoid needless rebuilds, all
+    reads and appends between two model calls reuse the earlier call's settings, even if another
+    process made that call.
 
     Args:
         store: The client.
         id: The id of the context.
-        settings: The app's arguments for `AsyncStore.context`. Its `model` takes precedence.
+        settings: Arguments for `AsyncStore.context`. A `model` given here overrides the agent's.
     """
 
     def __init__(self, store: AsyncStore, id: str, **settings: Any) -> None:
         super().__init__(partial(store.context, id), settings)
 
     async def latest(self) -> AsyncContext:
-        """Return the context with the settings of the latest call. Before this object's first
-        call, the server is asked for them."""
+        """Return a handle for the context that uses the model, system prompt and tools of the
+        agent's latest model call. If this object has seen no call yet, it fetches them from the
+        server."""
         if self._latest is not None:
             return self._latest
         try:  # Only a read at a version changes no settings.
@@ -79,14 +87,17 @@ class AsyncCalledContext(_Calls[AsyncContext]):
 
 
 class CalledContext(_Calls[Context]):
-    """A context with the settings of the latest model call, for the synchronous client.
-    `AsyncCalledContext` explains why they are kept."""
+    """Wraps a context, and remembers the model, system prompt and tools of an agent's latest call.
+    Reusing them keeps the window stable between calls. This is the synchronous
+    `AsyncCalledContext`."""
 
     def __init__(self, store: Store, id: str, **settings: Any) -> None:
         super().__init__(partial(store.context, id), settings)
 
     def latest(self) -> Context:
-        """Return the context with the latest model call's settings, asking the server if needed."""
+        """Return a handle for the context that uses the model, system prompt and tools of the
+        agent's latest model call. If this object has seen no call yet, it fetches them from the
+        server."""
         if self._latest is not None:
             return self._latest
         try:
@@ -97,14 +108,16 @@ class CalledContext(_Calls[Context]):
 
 
 def function_definition(name: str, description: str | None, schema: JsonObject) -> JsonObject:
-    """Return the definition of a tool for the setting `tools`."""
+    """Build a function tool definition that can be passed to `Store.context(tools=…)`. `schema` is
+    the JSON Schema of the tool's parameters."""
     described = {"description": description} if description else {}
     return {"type": "function", "name": name, **described, "parameters": schema}
 
 
 def stale_seqs(window: Window) -> set[int]:
-    """Return the sequence numbers of the messages whose thinking the model would reject, because
-    the messages before them have changed. The window must have an explanation."""
+    """Return the seqs of the messages whose thinking blocks must not be sent to the model. Claude
+    rejects a thinking block if the messages before it have changed. The window must be read with
+    `explain=True`."""
     return set(window.body.get("stale_thinking", ()))
 
 

@@ -1,8 +1,11 @@
-"""A session of the OpenAI Agents SDK.
+"""Stores the sessions of the OpenAI Agents SDK in Context Store.
 
-session = ContextStoreSession("chat-42", AsyncStore(), budget=100_000)
-config = RunConfig(call_model_input_filter=session.fit)
-await Runner.run(agent, "Where is my order?", session=session, run_config=config)
+    session = ContextStoreSession("chat-42", AsyncStore(), budget=100_000)
+    config = RunConfig(call_model_input_filter=session.fit)
+    await Runner.run(agent, "Where is my order?", session=session, run_config=config)
+
+The SDK calls each entry of a conversation an item: a message, a tool call, a tool result or a piece
+of reasoning.
 """
 
 import json
@@ -47,37 +50,45 @@ from contextstore.policies import Policy
 FORMAT = "openai-responses"
 PAGE = 500
 NO_ID = "__fake_id__"
-"""The placeholder id that the SDK gives to items that do not come from OpenAI's Responses API."""
+"""The dummy id that the Agents SDK gives to model output from any API other than OpenAI's Responses
+API."""
 AGAIN = "~again~"
-"""Separates an item id from a random suffix. The SDK's ids may repeat; the store's may not."""
+"""The separator between a message's original id and a random suffix. The Agents SDK can repeat an
+id, so the suffix keeps the stored ids unique."""
 PLAIN_MEMBERS = ("type", "role", "content", "phase")
-"""The only fields that the SDK's Chat Completions converter accepts in a simple message."""
+"""The fields to keep when handing a plain chat message back to the Agents SDK. The SDK's converter
+for Chat Completions rejects any others."""
 BREAKPOINT = "prompt_cache_breakpoint"
-"""The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
+"""The key that marks a content block as a prompt cache breakpoint. It is the only such key that the
+Agents SDK forwards, and LiteLLM translates it for Claude."""
 DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
-"""Metadata that marks rejected calls and user-written text. It is removed when items are read."""
+"""Message metadata that helps the policy decide what to keep. `DENIED` marks the result of a tool
+call that the user refused. `FROM_USER` marks the user's words inside an assistant message."""
 
 Run: TypeAlias = RunContextWrapper[Any] | None
-"""The run that uses the session. The SDK passes it only if all four methods take a `wrapper`."""
+"""The state of the current agent run, which the Agents SDK passes to a session's methods as
+`wrapper`. The SDK does so only if all four methods of its session interface accept that
+argument."""
 
 
 class ContextStoreSession:
-    """One conversation. An agent gets its window, which fits the budget and keeps each tool call
-    with its result.
+    """An OpenAI Agents SDK session that stores a whole chat as a context, and gives the agent only
+    the window.
 
-    With a `limit`, also in `session_settings`, it gets the newest items instead. What `pop_item`
-    removes is gone for the agent, but stays in the history, on another branch.
+    The window fits the token budget, and keeps each tool call with its result. If you set a `limit`
+    in `session_settings`, the agent gets that many of the newest messages instead.
 
     Args:
         session_id: The id of the context.
         store: The client.
-        budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window; by default the model of the agent that calls. Give it
-            if the `RunConfig` overrides that model.
-        policy: A strategy or a stored policy, as in `Store.context`.
-        metadata: Metadata of the context, such as the user by whom `erase` finds it.
-        retention: Time without a write after which a context is purged, such as `30d`.
-        session_settings: Those of the SDK's own sessions.
+        budget: Maximum size of the window in tokens. The default depends on the model.
+        model: The model that gets the window. The default is the agent's model, so set this if
+            your `RunConfig` overrides it.
+        policy: The policy for the window, as in `Store.context`.
+        metadata: Metadata for the context, such as `{"user": "42"}`, by which `Store.erase` can
+            find it.
+        retention: How long the context is kept after its last write, such as `30d`.
+        session_settings: The same settings that the SDK's built-in sessions take.
     """
 
     session_settings: SessionSettings | None
@@ -109,13 +120,18 @@ class ContextStoreSession:
         self._chat = self._context.plain
         self._model = model
         self._window: Window | None = None
-        """The window of the latest call of the model."""
+        """The window that was most recently sent to the model, or None before the first model
+        call."""
         self._requests_seen: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
-        """For each run, how many model requests it had made when it last used the session."""
+        """How many model requests each agent run had made when it last used this session. This
+        identifies the new request whose token usage must be stored with an answer."""
 
     async def get_items(self, limit: int | None = None, *, wrapper: Run = None) -> list[Any]:
-        """Return the window's items or, with a `limit`, the newest items in order. A negative limit
-        means no limit, as in `SQLiteSession`."""
+        """Return the window's messages in the Agents SDK's format.
+
+        With a `limit`, return that many of the chat's newest messages instead, oldest first. A
+        negative limit is treated as no limit, as in the SDK's `SQLiteSession`.
+        """
         if wrapper is not None and wrapper not in self._requests_seen:
             self._new_usage(wrapper)
         if limit is None and self.session_settings is not None:
@@ -139,7 +155,8 @@ class ContextStoreSession:
         return items[-limit:]
 
     async def add_items(self, items: list[Any], *, wrapper: Run = None) -> None:
-        """Append items, all or none. An item that the session has already is appended again."""
+        """Append messages, tool calls and results to the chat in one atomic write. They are
+        appended even if their ids are already stored."""
         if not items:
             return
         chat, window = await self._context.latest(), None
@@ -167,7 +184,11 @@ class ContextStoreSession:
             taken |= new
 
     async def pop_item(self, *, wrapper: Run = None) -> Any | None:
-        """Take the newest item from the conversation, and return it. Each item is popped once."""
+        """Remove and return the conversation's newest message, or return None if there is none.
+
+        The agent no longer sees the message, but it remains in the stored history on a separate
+        branch. Concurrent callers never get the same message.
+        """
         while True:
             try:
                 info = await self._chat.info()
@@ -190,11 +211,15 @@ class ContextStoreSession:
         self._window = None
 
     async def fit(self, call: CallModelData[Any]) -> ModelInputData:
-        """Give every model call its window: `RunConfig(call_model_input_filter=session.fit)`.
+        """Trim the input of a model call to the window. Install this with
+        `RunConfig(call_model_input_filter=session.fit)`.
 
-        The SDK reads its session only once, and then adds each call and result to the input. The
-        agent's instructions and tools count against the budget, and Claude gets cache breakpoints.
-        Items that the app has removed from the input, as with the filter of a handoff, stay out.
+        Without it a long run can exceed the token budget, because the SDK reads the session only
+        once and then keeps adding tool calls and results. This filter also counts the agent's
+        instructions and tools, and adds prompt cache breakpoints for Claude.
+
+        Messages that your app has removed from the input, for example in a handoff filter, stay
+        removed.
         """
         model, instructions = _model_name(call.agent.model), call.model_data.instructions
         chat = self._context.for_call(model, instructions or "", await _tools(call))
@@ -218,8 +243,12 @@ class ContextStoreSession:
         return fitted
 
     async def _marked(self, items: list[Any], run: Run) -> list[Any]:
-        """Add metadata to the items that carry a user's words under another role: rejections of
-        tool calls, and the history that a handoff has nested in one message."""
+        """Return the messages, tagging those that contain the user's words but lack the user role.
+        The tags help the policy decide what to keep.
+
+        There are two kinds: a tool result that says the user refused the call, and the transcript
+        that one agent passes to another in a handoff.
+        """
         calls = _calls_in(items)
         outputs = (item for item in items if "output" in item and "call_id" in item)
         if run is not None and any(item["call_id"] not in calls for item in outputs):
@@ -235,17 +264,19 @@ class ContextStoreSession:
         return marked
 
     def _new_usage(self, run: Run) -> Any:
-        """Return the usage of the run's first request since its last use of the session, if any.
-        Later requests are those of agents that ran as tools."""
+        """Return the token usage of the model request that an agent run has made since it last used
+        this session, or None if it has made none."""
         if run is None:
             return None
         requests = run.usage.request_usage_entries
         new = requests[self._requests_seen.get(run, len(requests)) :]
         self._requests_seen[run] = len(requests)
+        # Any further requests came from other agents that ran as tools.
         return new[0] if new else None
 
     async def _in_window(self, chat: AsyncContext, window: Window, given: list[Any]) -> list[Any]:
-        """Apply the window's removals, changes and summaries to the input of a model call."""
+        """Trim the messages that the SDK is about to send to the model (`given`) to match `window`,
+        by dropping, shortening or summarizing the same ones."""
         if not any(_is_rewritten(each) or is_compressed(each) for each in window.explanation):
             return given
         items = await self._shown(chat, window)
@@ -262,7 +293,8 @@ class ContextStoreSession:
         return list(_kept(given, items))
 
     async def _shown(self, chat: AsyncContext, window: Window) -> list[Any]:
-        """Convert a window, read with `explain=True`, to the SDK's items."""
+        """Convert a window to a list of messages in the Agents SDK's format. The window must be
+        read with `explain=True`."""
         if not _are_originals(window):
             if _suits_a_chat_model(window):
                 originals = await self._by_seq(
@@ -281,12 +313,12 @@ class ContextStoreSession:
         return items + await self._items(seqs)
 
     async def _items(self, seqs: Iterable[int]) -> list[Any]:
-        """Read the messages with these seqs as SDK items, unchanged by compaction."""
+        """Fetch the original, unshortened messages with these seqs, in the Agents SDK's format."""
         return [item for items in (await self._by_seq(seqs)).values() for item in items]
 
     async def _by_seq(self, seqs: Iterable[int]) -> dict[int, list[Any]]:
-        """Read messages as SDK items, grouped by seq. Another SDK's message may be several
-        items."""
+        """Fetch the messages with these seqs in the Agents SDK's format, keyed by seq. Each value
+        is a list, because converting another SDK's message can split it into several."""
         items: defaultdict[int, list[Any]] = defaultdict(list)
         wanted = sorted(set(seqs))
         while wanted:
@@ -310,8 +342,9 @@ def _model_name(model: Any) -> str:
 
 
 async def _tools(call: CallModelData[Any]) -> list[Any]:
-    """The definitions of the agent's tools, handoffs and output schema. A hosted tool is left out,
-    because its configuration may contain credentials."""
+    """Return an agent's tools, handoffs and output schema as tool definitions, so that they count
+    against the token budget. Provider-hosted tools are left out, because their configuration may
+    contain credentials."""
     agent: Agent[Any] = call.agent
     tools = {
         tool.qualified_name: (tool.description, tool.params_json_schema)
@@ -333,7 +366,8 @@ def _calls_in(items: list[Any]) -> dict[str, Any]:
 
 
 def _is_nested_history(item: Mapping[str, Any]) -> bool:
-    """Whether this is the message into which `nest_handoff_history` has put the conversation."""
+    """Whether a message is a handoff transcript. With the SDK's `nest_handoff_history` option, one
+    agent passes the conversation to the next as text inside a single assistant message."""
     if item.get("role") != "assistant" or item.get("id"):
         return False
     start, end = get_conversation_history_wrappers()
@@ -342,7 +376,8 @@ def _is_nested_history(item: Mapping[str, Any]) -> bool:
 
 
 def _is_rejection(result: Mapping[str, Any], call: Mapping[str, Any], run: Run) -> bool:
-    """Whether a result is the message with which a person has rejected its call."""
+    """Whether the tool result `result` says that a person refused to approve the tool call
+    `call`."""
     if run is None or "name" not in call:
         return bool(result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE)
     namespace = call.get("namespace")
@@ -351,20 +386,20 @@ def _is_rejection(result: Mapping[str, Any], call: Mapping[str, Any], run: Run) 
 
 
 def _thinking(item: Mapping[str, Any]) -> Any:
-    """Claude's signed thinking in a reasoning item; None for any other item."""
+    """Return the Claude thinking blocks that the Agents SDK has attached to a message, or None if
+    it has none."""
     return (item.get("provider_data") or {}).get("thinking_blocks")
 
 
 def _is_input(item: Mapping[str, Any]) -> bool:
-    """Whether an item was written by the app or by a tool, and not by the model."""
+    """Whether a message comes from the user, the app or a tool, rather than from the model."""
     is_result = str(item.get("type")).endswith("_output")
     return is_result or item.get("role") not in (None, "assistant")
 
 
 def _with_breakpoints(fitted: ModelInputData) -> ModelInputData:
-    """Add cache breakpoints after the instructions, at the end, and at the end of the previous
-    request, unless the input already has some. Claude looks only 20 blocks back for that prefix,
-    which parallel calls can exceed."""
+    """Return a model call's input with prompt cache breakpoints added for Claude, unless it already
+    has some."""
     items = list(fitted.input)
     if any(BREAKPOINT in block for item in items for block in _input_blocks(item)):
         return fitted
@@ -373,6 +408,8 @@ def _with_breakpoints(fitted: ModelInputData) -> ModelInputData:
         items.insert(0, {"role": "system", "content": fitted.instructions})
         positions.append(0)
     is_input = [*map(_is_input, items), False]
+    # Mark the end of the previous request as well as the end of this one. Claude looks only 20
+    # blocks back for a cached prefix, and parallel tool calls can add more than that.
     positions += [at for at in range(len(items)) if is_input[at] and not is_input[at + 1]][-2:]
     for at in positions:
         if blocks := _input_blocks(items[at]):
@@ -392,8 +429,8 @@ _CHANGED = ("shortened", "cleared", "partial", "skipped")
 
 
 def _is_rewritten(explained: Mapping[str, Any]) -> bool:
-    """Whether compaction or an erasure removed or changed the messages in this range of a window's
-    explanation."""
+    """Whether an entry of `Window.explanation` describes messages that the model no longer gets in
+    full, for example because they were dropped, shortened or erased."""
     return _is_erasure(explained) or explained["state"] not in (
         "here",
         "blank",
@@ -407,9 +444,12 @@ def _is_erasure(explained: Mapping[str, Any]) -> bool:
 
 
 def _are_originals(window: Window) -> bool:
-    """Whether the window has only summaries and unchanged items, so that the originals can be sent.
-    The server's conversion would drop what OpenAI does not know, such as other providers'
-    signatures."""
+    """Whether the messages that remain in a window can be sent exactly as the Agents SDK stored
+    them.
+
+    That is preferable to having the server convert the window to OpenAI's format, which loses data
+    such as other providers' reasoning signatures.
+    """
     if any(each["state"] in _CHANGED or _is_erasure(each) for each in window.explanation):
         return False
     if len(with_notes(window)) > len(window.messages):  # A question is hidden.
@@ -425,8 +465,8 @@ def _are_originals(window: Window) -> bool:
 
 
 def _splits_a_response(window: Window) -> bool:
-    """Whether a window may have lost a part of one response. OpenAI rejects an item with an id
-    without its reasoning, and reasoning without its item."""
+    """Whether the window may have separated a model's reasoning from the answer or tool call that
+    followed it. OpenAI's Responses API rejects either one without the other."""
     is_reasoning = {
         message["seq"]: message["parts"][0]["type"] == "reasoning"
         for message in window.messages
@@ -445,8 +485,9 @@ def _is_text(message: Mapping[str, Any]) -> bool:
 
 
 def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
-    """Return the window's summaries, recalled messages and lists of identifiers as SDK items, each
-    with the seq of the message before it."""
+    """Return the messages that the store generated for a window, such as summaries and quotes of
+    old messages. Each comes as `(seq, message)`, and belongs after the stored message with that
+    seq."""
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
@@ -458,7 +499,8 @@ def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
 
 
 def _changed_seqs(window: Window) -> set[int]:
-    """The sequence numbers of the messages that a window has shortened, cleared or compressed."""
+    """Return the seqs of the messages whose content the window has cut or rewritten to save
+    tokens."""
     return {
         seq
         for each in window.explanation
@@ -468,8 +510,9 @@ def _changed_seqs(window: Window) -> set[int]:
 
 
 def _suits_a_chat_model(window: Window) -> bool:
-    """Whether the newest answer came from another API than OpenAI's Responses, and `_restored` can
-    convert the window. The server's conversion would drop the reasoning of such a model."""
+    """Whether this adapter should convert a window to the Agents SDK's format itself, instead of
+    asking the server to. That is needed for models that do not use OpenAI's Responses API, because
+    the server's conversion drops their reasoning."""
     changed = _changed_seqs(window)
     newest_id = ""
     for message in window.messages:
@@ -477,15 +520,21 @@ def _suits_a_chat_model(window: Window) -> bool:
         if is_item and message["role"] == "assistant":
             newest_id = message.get("id") or newest_id
         is_added = message["seq"] is None and not message["metadata"].get("marker")
+        # `_restored` cannot convert these messages.
         if (is_added and not _is_text(message)) or (message["seq"] in changed and not is_item):
             return False
     return newest_id.startswith(NO_ID)
 
 
 def _restored(window: Window, originals: dict[int, list[Any]]) -> Iterator[Any]:
-    """Convert a window in the format `parts` to items, by changing the originals as little as
-    possible. The SDK drops reasoning after another answer, so an erased question gets a note."""
+    """Yield a window's messages in the Agents SDK's format, preserving provider-specific data such
+    as reasoning.
+
+    `originals` has the messages as the SDK wrote them, by seq. They are changed only where the
+    window has changed them.
+    """
     changed = _changed_seqs(window)
+    # The SDK drops reasoning that follows another answer, so erased questions need placeholders.
     for message in with_notes(window):
         items, parts = originals.pop(message["seq"], []), message["parts"]
         if message["seq"] and message["seq"] not in changed:
@@ -516,8 +565,8 @@ def _blocks(parts: list[Any], text_type: str) -> list[Any]:
 
 
 def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:
-    """Restore an item's original id, and remove the fields that the store or other clients
-    added."""
+    """Prepare a stored message for handing back to the Agents SDK. This strips extra fields, and
+    any suffix that was added to make its id unique."""
     if item.get("metadata") in (DENIED, FROM_USER):
         item = {name: value for name, value in item.items() if name != "metadata"}
     if item.get("role") == "assistant":
@@ -531,7 +580,8 @@ def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:
 
 
 def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
-    """Return a key for matching an input item with its counterpart in the window."""
+    """Return a key that identifies a message, tool call or tool result, so that the SDK's copy can
+    be matched with the copy in the window."""
     if "role" not in item:
         return item.get("type"), item.get("call_id") or item.get("id"), str(item.get("summary"))
     content = item.get("content") or ""
@@ -541,8 +591,9 @@ def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
-    """Filter an input that the app has edited, dropping the items that have left the window. The
-    app's own messages stay, because they may never have been stored."""
+    """Filter a model call's input (`given`) down to the messages that are still in the window
+    (`items`). Messages that the app supplied are kept regardless, because they may never have been
+    stored."""
     shown = {_key(item): item for item in items}
     ids = {item.get("id") for item in items}
     for item in given:
@@ -558,8 +609,12 @@ def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
 
 
 def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[str, Any]:
-    """Apply the window, given as items by key, to the calls and results in a nested history. The
-    SDK stores the original items instead of that message, which has one line for each."""
+    """Trim a handoff transcript to match the window.
+
+    When one agent hands off to another, the SDK can pack the conversation into one message,
+    `nested`. This drops or shortens its lines for tool calls and results. `shown` has the window's
+    messages, indexed by `_key`.
+    """
 
     def in_window(line: re.Match[str]) -> str:
         try:
@@ -572,13 +627,14 @@ def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[
             return ""
         return f"{line[1]}{json.dumps(_merged(record, found), ensure_ascii=False)}\n"
 
+    # The SDK stores the original items, not the transcript, so the server cannot trim it.
     text = "".join(block.get("text", "") for block in _input_blocks(nested))
     return {**nested, "content": re.sub(r"(?m)^(\d+\. )(\{.*})\n", in_window, text)}
 
 
 def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the tool call or result `own` with the arguments or output of `shown`, its counterpart
-    in the window."""
+    """Return a copy of the SDK's tool call or result `own`, with its arguments or output taken from
+    `shown`. That is the window's version of it, which may be shortened."""
     if own.get("id", NO_ID) != NO_ID and "id" not in shown:
         return dict(shown)  # Its reasoning has left the window, so OpenAI would reject the id.
     return {**own, **{name: shown[name] for name in ("output", "arguments") if name in shown}}

@@ -1,11 +1,14 @@
-"""The message history of Pydantic AI.
+"""Stores the message history of Pydantic AI agents in Context Store.
 
-history = ContextStoreHistory("chat-42", AsyncStore(), budget=100_000)
-messages = await history.load()
-await agent.run("Where is my order?", message_history=messages, capabilities=[history])
+    history = ContextStoreHistory("chat-42", AsyncStore(), budget=100_000)
+    messages = await history.load()
+    await agent.run("Where is my order?", message_history=messages, capabilities=[history])
 
-A message is stored as parts that the server and other SDKs understand, and one more part with its
-outline: the message's JSON with holes for those parts. A request becomes one message for each role.
+A message's text, tool calls and files are stored as standard content blocks, which the server can
+shorten and other SDKs can read. One extra block, the outline, holds Pydantic AI's original JSON
+with placeholders for that content. Reading fills the placeholders in again.
+
+A Pydantic AI request can mix several roles, so it may be stored as several messages.
 """
 
 import json
@@ -47,17 +50,20 @@ from contextstore.frameworks.model_calls import (
 from contextstore.policies import Policy
 
 OUTLINE = "data-pydantic-ai"
-"""The type of the part that holds a message's outline: its Pydantic AI JSON, with placeholders for
-the content. It costs no tokens. The outline is in `providerOptions`, which hides the agent's
-instructions from browsers that read the format `ai-sdk`."""
+"""The type of the extra content block from which a stored message is rebuilt for Pydantic AI. The
+block holds the original JSON with placeholders instead of the content, and costs no tokens."""
 OWN = "pydantic_ai"
-"""The part type, and the field of file parts, for data that only Pydantic AI understands."""
+"""The name under which a stored message keeps data that only Pydantic AI understands. It serves as
+the type of a content block, and as the key for a file's extra attributes."""
 HOLE = "$part"
-"""The key of a placeholder in a message's stored JSON. Its value names the part to put there."""
+"""The key of a placeholder, such as `{"$part": "text"}`. A Pydantic AI message is stored with its
+content moved out of its JSON, and placeholders mark where the content goes back in."""
 _CUT = re.compile(r" of message seq \d+ omitted \.\.\.]| omitted; read_message\(seq=\d+\)]")
-"""The end of the marker in a text that the window has shortened."""
+"""Matches the end of the "… omitted" notice that the store inserts when it shortens a long text for
+the window."""
 _NOTE = re.compile(r"\[old (image|audio|video|file) cleared(: .*)?]", re.DOTALL)
-"""The text that the window has in place of an old file."""
+"""Matches the placeholder that replaces an old file in the window, such as "[old image
+cleared]"."""
 _ROLES = {"system-prompt": "system", "user-prompt": "user"}
 _CALLS = ("tool-call", "tool-search-call", "capability-load-call")
 _RESULTS = ("tool-return", "tool-search-return", "capability-load-return")
@@ -66,22 +72,24 @@ _UI_MESSAGES: TypeAdapter[list[UIMessage]] = TypeAdapter(list[UIMessage])
 
 
 class ContextStoreHistory(AbstractCapability[Any]):
-    """One conversation. An agent gets its window, which fits the budget and keeps each tool call
-    with its result.
+    """A Pydantic AI capability (plugin) that stores a whole chat as a context, and gives the model
+    only the window.
 
-    As a capability of a run, it stores the new messages before each call of the model and at the
-    end. So the budget also holds inside the run, and a run that fails keeps its finished steps.
-    The call's instructions and tools count against the budget. The model setting `cache` is turned
-    on, unless you have set it yourself.
+    The window fits the token budget, counting the agent's instructions and tools, and keeps each
+    tool call with its result. New messages are stored before each model call and when the run ends.
+    So the budget holds throughout a long run, and a failed run keeps its finished steps.
+
+    Prompt caching is turned on, unless you have set the model setting `cache` yourself.
 
     Args:
         conversation_id: The id of the context.
         store: The client.
-        budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window; by default the model of each call.
-        policy: A strategy or a stored policy, as in `Store.context`.
-        metadata: Metadata of the context, such as the user by whom `erase` finds it.
-        retention: Time without a write after which a context is purged, such as `30d`.
+        budget: Maximum size of the window in tokens. The default depends on the model.
+        model: The model that gets the window. The default is the model that the agent calls.
+        policy: The policy for the window, as in `Store.context`.
+        metadata: Metadata for the context, such as `{"user": "42"}`, by which `Store.erase` can
+            find it.
+        retention: How long the context is kept after its last write, such as `30d`.
     """
 
     @checked_keywords
@@ -107,7 +115,8 @@ class ContextStoreHistory(AbstractCapability[Any]):
         )
 
     async def load(self) -> list[ModelMessage]:
-        """Return the `message_history` for the next run. It is empty for a new conversation."""
+        """Return the window's messages, to pass to `agent.run` as `message_history`. The list is
+        empty for a new conversation."""
         chat = await self._context.latest()
         try:
             stored = await _stored_in(chat, await chat.window("parts", explain=True))
@@ -124,21 +133,25 @@ class ContextStoreHistory(AbstractCapability[Any]):
 
 
 class _Run(AbstractCapability[Any]):
-    """Stores the messages of one run, and applies the window to its model calls. It runs after the
-    other capabilities, so it never brings back what their history processors have removed."""
+    """The hooks for one Pydantic AI agent run. They store its messages, and trim each model request
+    to the window."""
 
     def __init__(self, context: AsyncCalledContext) -> None:
         self._context = context
         self._chat: AsyncContext | None = None
-        """The context with the settings of this run's latest call."""
+        """A handle for the context that uses the model, system prompt and tools of this agent run's
+        latest model call. None before the first call."""
         self._window: Window | None = None
-        """The window of this run's latest model call."""
+        """The window that was most recently sent to the model during this agent run."""
         self._known: set[object] = set()
-        """The keys of the message parts that are already stored, or that the run began with."""
+        """Identifies the prompts, answers and tool results that need no storing, because this agent
+        run has already stored them or received them as history."""
         self._first_version: int | None = None
-        """The version of the window at the first call of the model."""
+        """The window's version number at this agent run's first model call. It is used to tell
+        whether the window has been compacted during the run."""
 
     def get_ordering(self) -> CapabilityOrdering:
+        # Run after the other capabilities, so as not to bring back messages that they remove.
         return CapabilityOrdering(position="innermost")
 
     async def before_run(self, ctx: RunContext[Any]) -> None:
@@ -176,7 +189,8 @@ class _Run(AbstractCapability[Any]):
     async def _in_window(
         self, chat: AsyncContext, window: Window, given: list[ModelMessage]
     ) -> list[ModelMessage]:
-        """Apply the window's removals, changes and summaries to the messages of a request."""
+        """Trim the messages that Pydantic AI is about to send to the model (`given`) to match
+        `window`, by dropping, shortening or summarizing the same ones."""
         self._first_version = self._first_version or window.version
         differs = any(map(is_recalled, window.messages))
         differs |= any(map(is_compressed, window.explanation))
@@ -191,8 +205,8 @@ class _Run(AbstractCapability[Any]):
     async def _save(
         self, chat: AsyncContext, messages: Sequence[ModelMessage], wants_window: bool = False
     ) -> Window | None:
-        """Append the parts that are not stored yet. Returns the new window if `wants_window` is set
-        and anything was appended."""
+        """Store whatever content of `messages` is not stored yet. Returns the updated window if
+        `wants_window` is true and something was stored, and otherwise None."""
         new, window = [], None
         for message in messages:
             pairs = zip(message.parts, _keys(message), strict=False)
@@ -213,8 +227,9 @@ class _Run(AbstractCapability[Any]):
     def _fitted(
         self, given: Sequence[ModelMessage], shown: Sequence[ModelMessage]
     ) -> list[ModelMessage]:
-        """Reduce the request `given` to the parts that are in the window `shown` or were never
-        stored, and insert the window's summaries in their positions."""
+        """Trim a model request's messages (`given`) to match the window's messages (`shown`), and
+        insert the window's summaries. Content that was never stored is kept, since the window
+        cannot know about it."""
         cut = {
             _beginning(message, part): part
             for message in shown
@@ -254,7 +269,8 @@ def _instructions(parameters: ModelRequestParameters) -> str:
 
 
 def _tools(parameters: ModelRequestParameters) -> list[JsonObject]:
-    """The definitions that the model reads: the visible tools, and the schema of the output."""
+    """Return the tool definitions and output schema that a request shows the model, so that they
+    count against the token budget."""
     visible = {*parameters.declared_tool_defs, *parameters.revealed_tool_names}
     tools = [
         function_definition(name, tool.description, tool.parameters_json_schema)
@@ -267,7 +283,8 @@ def _tools(parameters: ModelRequestParameters) -> list[JsonObject]:
 
 
 def _stale_signatures(window: Window) -> set[str]:
-    """The signatures of the thinking that the model would reject."""
+    """Return the signatures that identify the thinking blocks to remove from a request. Claude
+    rejects a thinking block if the messages before it have changed."""
     seqs = stale_seqs(window)
     return {
         part["signature"]
@@ -302,14 +319,17 @@ def _has_note(part: Any) -> bool:
 
 
 def _beginning(message: ModelMessage, part: Any) -> object:
-    """Return a key that matches a part with its shortened copy: kind, time and first characters."""
+    """Return a key that identifies a piece of a Pydantic AI message by its kind, timestamp and
+    first characters. The key still matches after the window has shortened the text."""
     beginning = str(getattr(part, "content", ""))[:32]
     return part.part_kind, getattr(part, "timestamp", message.timestamp), beginning
 
 
 def _keys(message: ModelMessage) -> list[object]:
-    """Return a key for each part that stays the same when the framework merges requests or
-    compaction changes the part. A message without parts gets one key."""
+    """Return an identifying key for each element of `message.parts`, such as a prompt or a tool
+    call. The keys are used to recognize content that is already stored, even after Pydantic AI has
+    merged messages."""
+    # A message without parts gets one key, so that it too is stored only once.
     return [
         (part.part_kind, getattr(part, "timestamp", message.timestamp), _part_name(part))
         for part in message.parts
@@ -324,13 +344,13 @@ def _part_name(part: Any) -> str:
 
 
 def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
-    """Return the timestamps of the user prompts that are the `content` of a `ToolReturn`.
-
-    Such a prompt is made with the results, in the run that made the calls. A person's prompt is in
-    a separate request, or begins a new run.
-    """
+    """Find the user prompts that really came from a tool, and return their timestamps as
+    identifiers. Pydantic AI sends a tool's extra output (`ToolReturn.content`) to the model as a
+    user prompt."""
     found = set()
     for response, request in pairwise(messages):
+        # A tool's prompt comes with the results, in the run that made the calls. A person's prompt
+        # is in a separate request, or begins a new run.
         if response.kind != "response" or not request.run_id or request.run_id != response.run_id:
             continue
         if any(isinstance(part, ToolReturnPart) for part in request.parts):
@@ -339,8 +359,11 @@ def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
 
 
 def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
-    """Return metadata that tells compaction whether a tool wrote this part, or whether the part is
-    an instruction that still applies."""
+    """Return hints for the policy about one piece of a Pydantic AI message: who really wrote it
+    (`written_by`), or that it is an instruction that still applies (`in_force`).
+
+    `from_tools` has the timestamps of the user prompts that came from tools.
+    """
     kind = part["part_kind"]
     if kind == "user-prompt":
         timestamp = datetime.fromisoformat(part["timestamp"].replace("Z", "+00:00"))
@@ -364,13 +387,16 @@ def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
 
 
 def _is_framed_data(part: JsonObject) -> bool:
-    """Whether a part is a capability's data. Its instructions and state are never shortened."""
+    """Whether a piece of a message is plain data added by a Pydantic AI capability (plugin). The
+    window may shorten such data, but never a plugin's instructions or state."""
     is_data = part["part_kind"] == "capability" and part["rendering"]["voice"] == "data"
     return is_data and "base_hash" not in part
 
 
 def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
-    """Convert the JSON of a Pydantic AI request or response to one or more stored messages."""
+    """Convert a Pydantic AI request or response to messages in the store's format, splitting it
+    where the role changes. `from_tools` has the timestamps of the user prompts that came from
+    tools."""
     groups: list[tuple[str, JsonObject, list[JsonObject]]] = []
     for part in message["parts"]:
         role = "tool" if part["part_kind"] in _RESULTS else _ROLES.get(part["part_kind"])
@@ -385,6 +411,8 @@ def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[Js
     for role, metadata, own in groups or [(empty, {}, [])]:
         parts: list[JsonObject] = []
         outline = {**message, "parts": [_outlined(part, parts) for part in own]}
+        # `providerOptions` hides the outline, and so the agent's instructions, from browsers that
+        # read the format `ai-sdk`.
         stored: JsonObject = {
             "role": role,
             "parts": [*parts, {"type": OUTLINE, "providerOptions": outline}],
@@ -397,8 +425,12 @@ def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[Js
 
 
 def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
-    """Move a part's content to `parts`, and return the part with placeholders for it. Blank text is
-    not moved, because the window would not return it unchanged."""
+    """Separate one piece of a Pydantic AI message into content and structure, so that the server
+    can count and shorten the content.
+
+    The content is appended to `parts` in the store's format. The return value is `part` with
+    placeholders where the content was.
+    """
 
     def hole(type: str, **members: Any) -> JsonObject:
         parts.append({"type": type, **members})
@@ -406,6 +438,7 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
 
     def said(item: Any, type: str = "text") -> Any:
         if isinstance(item, str):
+            # Blank text stays in place, because the window would not return it unchanged.
             return hole(type, text=item) if item.strip() else item
         return hole(**_file(item)) if _is_file(item) else hole(OWN, content=item)
 
@@ -432,7 +465,11 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
 
 
 def _name_in_outline(part: JsonObject) -> str:
-    """Return the name of a part's placeholder. Placeholders with one name are filled in order."""
+    """Return a label for a content block, such as `text` or `tool_call call_1`.
+
+    A Pydantic AI message is stored with its content moved out of its JSON, and these labels mark
+    where each block goes back in. Blocks with the same label go back in order.
+    """
     return f"{part['type']} {part.get('tool_call_id', '')}".strip()
 
 
@@ -465,8 +502,11 @@ def _file(item: JsonObject) -> JsonObject:
 
 
 async def _stored_in(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """Return a window's messages in the order of the history. This undoes two repairs that a window
-    makes: moving a late tool result next to its call, and filling in for a missing result."""
+    """Return a window's messages in the order in which they were written.
+
+    The server moves late tool results next to their calls, and adds placeholders for missing
+    results. This undoes both changes.
+    """
     shown = [each for each in await with_blanks(chat, window) if not each["metadata"].get("marker")]
     moved: defaultdict[int, list[JsonObject]] = defaultdict(list)
     messages = []
@@ -484,7 +524,9 @@ async def _stored_in(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 async def _converted(chat: AsyncContext) -> list[ModelMessage]:
-    """Read a window that has other SDKs' messages, converting it by way of the `ai-sdk` format."""
+    """Fetch the window as Pydantic AI messages, for a chat that other SDKs have written to. The
+    conversion goes through Vercel's AI SDK format, which both the server and Pydantic AI
+    support."""
     window = await chat.window("ai-sdk", cache_marks=False)
     messages = _UI_MESSAGES.validate_python(window.messages)
     return list(VercelAIAdapter.load_messages(messages))
@@ -504,7 +546,8 @@ def _to_model_messages(stored: Iterable[JsonObject]) -> list[ModelMessage]:
 
 
 def _is_foreign(message: JsonObject) -> bool:
-    """Whether another SDK wrote a message that is more than text."""
+    """Whether a stored message needs converting for Pydantic AI, because another SDK wrote it and
+    it contains more than plain text."""
     return not _find_outline(message) and any(each["type"] != "text" for each in message["parts"])
 
 
@@ -514,8 +557,8 @@ def _find_outline(message: JsonObject) -> JsonObject | None:
 
 
 def _restored(message: JsonObject) -> JsonObject:
-    """Rebuild Pydantic AI's JSON from a stored message, without the parts that compaction
-    removed."""
+    """Convert a message from a window back to Pydantic AI's JSON. Content that the window has
+    dropped is left out."""
     outline = _find_outline(message)
     if outline is None:  # A summary, or text of another SDK
         kinds = {"assistant": "text", "system": "system-prompt", "developer": "system-prompt"}
@@ -561,7 +604,8 @@ def _restored(message: JsonObject) -> JsonObject:
 
 
 def _part_content(part: JsonObject, hole: JsonObject) -> Any:
-    """Return the value that replaces the placeholder `hole`, taken from the stored `part`."""
+    """Convert the stored content block `part` back to Pydantic AI's form. `hole` has the details
+    that were set aside when it was stored, such as the exact text of a tool call's arguments."""
     if part["type"] == "tool_call":
         return hole["written"] if _parsed(hole["written"]) == part["input"] else part["input"]
     if part["type"] == "tool_result":
@@ -572,8 +616,8 @@ def _part_content(part: JsonObject, hole: JsonObject) -> Any:
 
 
 def _own_file(item: Any) -> Any:
-    """Convert a stored file part back to Pydantic AI's form. Other values are returned
-    unchanged."""
+    """Convert a file attachment from the store's format back to Pydantic AI's. Any other value is
+    returned unchanged."""
     if not isinstance(item, dict) or item.keys() != {"type", "mediaType", "url", OWN}:
         return item
     if item[OWN]["kind"] == "binary":

@@ -1,1 +1,1 @@
-"""`contextstore archive restore` and `contextstore archive verify`."""
+"""The commands that restore a cluster from its Postgres archive, and compare the two."""

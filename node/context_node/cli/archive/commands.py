@@ -1,4 +1,5 @@
-"""The commands `archive restore` and `archive verify`: their options, help and summaries."""
+"""Defines the options, help and output of `contextstore archive restore` and `contextstore archive
+verify`."""
 
 import os
 import time
@@ -35,8 +36,11 @@ URI = "CONTEXTSTORE_ARCHIVE_POSTGRES"
 async def open_archive(
     file: Path | None, schema: str, connections: int
 ) -> AsyncIterator[ArchiveReader]:
-    """Open the archive whose URI is in `file`, or else in the environment. Raises `CannotStart` if
-    that fails, `WorkFailed` if a later read fails."""
+    """Connect to the Postgres archive for the duration of the block. The connection URI is read
+    from `file`, or from the environment if `file` is None.
+
+    Raises `CannotStart` if connecting fails, and `WorkFailed` if a later read fails.
+    """
     try:
         uri = os.environ.get(URI, "").strip() if file is None else read_file(file)
     except ArchiveError as error:
@@ -181,8 +185,9 @@ async def restore_command(
 
 
 async def _known_erasures(archive: ArchiveReader, destination_url: str | None) -> KnownErasures:
-    """Load the records of past erasures from the archive and, if given, from a backup destination,
-    so that the restore does not bring erased data back."""
+    """Load the list of contexts and messages that have been erased, so that a restore does not
+    bring them back. It comes from the archive, and also from the backups at `destination_url` if
+    that is given."""
     known = KnownErasures()
     known.add(archive.cluster_id, await archive.erasures())
     if destination_url is not None:
@@ -246,20 +251,21 @@ async def verify_command(
     concurrency: int,
     quiet: bool,
 ) -> None:
-    """Compare every message of a cluster with its archive. The command changes nothing, and both
-    can be in use.
+    """Compare every message of a cluster with its archive. The command changes nothing, and is safe
+    to run while the cluster is in use.
 
     Results:
 
     \b
-        missing            confirmed messages are not in the archive
+        missing            messages that were archived are no longer in the archive
         differs            messages have different bytes
         left over          the archive has rows of contexts that the cluster does not have
         not archived yet   messages are still to be copied; a difference only with --strict
         unreadable         the cluster cannot return the history
 
-    Messages that were trimmed from the nodes exist only in the archive. For them the command checks
-    only that none is missing. The exit code is 0 if there are no differences, else 1.
+    Old messages may have been removed from the nodes' disks, and exist only in the archive. For
+    those, the command checks only that none is missing. The exit code is 0 if there are no
+    differences, and 1 otherwise.
 
     Examples:
 

@@ -1,10 +1,11 @@
-"""`contextstore archive restore`: restores the contexts of an archive into an empty cluster.
+"""Implements `contextstore archive restore`, which loads the Postgres archive into an empty
+cluster.
 
-A restore is safe to repeat. It restores named policies first. Then it uploads each context: the
-messages in several requests, and the context's own record last. The cluster validates all data.
+The stored policies are restored first, and then the contexts, several at a time. For each context,
+the messages are uploaded in batches to limit memory use, and its settings and window come last. The
+cluster validates everything that it receives.
 
-At most `concurrency` contexts are in progress, each with one request in memory. A failed context
-does not stop the others.
+A context that fails does not stop the others, and a restore is safe to repeat.
 """
 
 import os
@@ -60,16 +61,18 @@ class RestoreReport:
     reached the archive."""
     policies: int = 0
     erased: dict[str, list[int]] = field(default_factory=dict)
-    """The data that the restore kept erased although the archive still had it: the seqs of the
-    messages, by context id. `[0]` means that the whole context was left out."""
+    """The messages that the archive still had but that were not restored, because they had been
+    erased since. Maps each context id to their seqs, or to `[0]` if the whole context was
+    erased."""
     failed: set[str] = field(default_factory=set)
     """The ids of the contexts that could not be restored, or that differ from the archive
     afterwards."""
 
 
 class VerifiedTotals:
-    """Counts the contexts, messages and bytes that were found equal to the archive after a restore,
-    and computes one hash over them all. Contexts must be added in order of id."""
+    """Running totals for the check that follows a restore: how many contexts, messages and bytes
+    match the archive, and one hash over them all. Add contexts in id order, so that the hash is
+    reproducible."""
 
     def __init__(self) -> None:
         self.contexts = self.messages = self.size_bytes = 0
@@ -88,22 +91,27 @@ class ContextFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Restorable:
-    """A context of the archive that can be restored up to message `last_seq`."""
+    """An archived context that is ready to be restored. `last_seq` is the seq of the newest message
+    that can be recovered."""
 
     row: ArchivedContextRow
     meta: ContextMeta
     window: WindowRecord
     last_seq: int
     unsealed: Mapping[int, CopiedMessage]
-    """The newest messages, by seq, if an answer was still streaming when the context was archived:
-    that answer and everything after it. The archive keeps these in the context's own row, not in
-    the messages table."""
+    """The context's newest messages that are not in the archive's messages table, by seq.
+
+    While an answer is still streaming, it and any later messages are archived in the context's own
+    row instead.
+    """
     preamble: bytes = b""
-    """The context's instructions and tools, in their stored encoding."""
+    """The context's system prompt and tool definitions, serialized as the nodes store them."""
 
 
 async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restorable:
-    """Determine how much of a context can be restored. Raises `ArchiveError` or `ContextFailed`."""
+    """Load an archived context's settings and window, and find the last message that can be
+    restored. Raises `ContextFailed` if its data is damaged, and `ArchiveError` if Postgres cannot
+    be read."""
     record = await archive.record(row)
     if record is None:
         raise ContextFailed("Its row in the archive is damaged. Restore it from a backup.")
@@ -162,8 +170,8 @@ class Restorer:
             )
 
     async def policies(self) -> None:
-        """Restore the named policies. Existing policies of the cluster stay unchanged. Raises
-        `WorkFailed`."""
+        """Copy the archive's policies to the cluster, without overwriting policies of the same
+        name. Raises `WorkFailed` if the request fails."""
         records = await self._archive.policies()
         body = _pack((f"archive/{self._archive.cluster_id}", records, False))
         try:
@@ -288,7 +296,8 @@ class Restorer:
 
     async def _batches(self, context: Restorable, copy: ContextCopy) -> AsyncIterator[RowBatch]:
         """Read a context's messages and files from the archive, and yield them in batches for
-        upload. An empty context yields one empty batch. Raises `ContextFailed`."""
+        upload. `copy` converts the messages and tracks the progress. Raises `ContextFailed` if data
+        is missing or damaged."""
         row = context.row
         if not context.last_seq:
             yield RowBatch()

@@ -1,11 +1,11 @@
 """Compares a cluster with its archive, for `contextstore archive verify` and after a restore.
 
-Both lists of contexts are ordered by id and read in parallel, with at most `concurrency` contexts
-in progress. Messages that are not archived yet are reported separately from missing ones.
-Differences that concurrent changes can cause are checked again before they are reported.
+Each context is compared message by message. Both sides are streamed, so a long chat needs little
+memory.
 
-A history is compared message by message. Memory use is limited to a page of the archive and a chunk
-of the export.
+The cluster may be in use meanwhile. So messages that are still waiting to be archived are not
+reported as missing, and any difference that a concurrent write could explain is checked again
+first.
 """
 
 import asyncio
@@ -46,14 +46,15 @@ AGAIN_S = 3.0
 may just have been deleted, which takes a moment to reach the archive."""
 
 SUSPECTS_MAX = 10_000
-"""Maximum number of contexts to recheck because they are in the archive but not in the cluster. Any
-further such contexts are reported at once, since recent deletions would not explain so many."""
+"""A context that is in the archive but not in the cluster may just have been deleted, so it is
+checked again later. This limits how many are queued for that. Any more are reported as differences
+at once."""
 
 LATE = "not archived yet"
 
 EXPORT = "/export?media=reference&omitted=true"
-"""The path that downloads a history with references in place of files. A reference includes the
-file's hash, so the contents are not needed for a comparison."""
+"""The URL suffix for downloading a context's messages without the contents of attached files. The
+files' hashes are included, which is enough for comparing with the archive."""
 
 RANGES_MAX = 20
 
@@ -191,9 +192,9 @@ class Verifier:
             await self._files(row, upto)
 
     async def _check_position(self, view: dict[str, Any], row: ArchivedContextRow | None) -> None:
-        """Compare a context's number of messages in the cluster (`view`) and in the archive
-        (`row`). Reports the messages that still wait to be copied, and those that were copied but
-        are now missing."""
+        """Check that the archive has as many of a context's messages as it should, and report any
+        that are lost or not yet copied. `view` describes the context in the cluster, and `row` is
+        its row in the archive."""
         context_id, incarnation = view["id"], int(view["incarnation"])
         upto = int(view["archived_seq"])
         late = int(view["last_seq"]) - upto
@@ -215,7 +216,8 @@ class Verifier:
             self._found("missing", context_id, f"{upto:,} messages were confirmed, but {state}")
 
     async def _files(self, row: ArchivedContextRow, upto: int) -> None:
-        """Check the files of the archived messages up to `upto` against their hashes."""
+        """Report any attached files that are missing or corrupt in the archive, for a context's
+        messages up to seq `upto`."""
         with suppress(*MALFORMED):
             record = row.node_data and verified(row.node_data, row.id, row.incarnation)
             # A context that never had a file needs no second pass over its history.
@@ -237,7 +239,8 @@ class Verifier:
                 self._found("missing", row.id, f"the file {digest.hex()}, or it is damaged")
 
     async def _is_current(self, row: ArchivedContextRow | None) -> bool:
-        """Return whether an archived row has the same revision as the context in the cluster."""
+        """Return whether a context's row in the archive is up to date, meaning that the context has
+        not changed in the cluster since."""
         record = row and row.node_data and await self._archive.record(row)
         if row is None or not record:
             return False
@@ -245,8 +248,12 @@ class Verifier:
         return found is not None and found["revision"] == read_meta(record).revision
 
     async def _count_unsealed(self, row: ArchivedContextRow, after: int, last: int) -> int:
-        """Count the messages in (`after`, `last`] that are archived inside the context's own row. A
-        streaming answer and the messages after it are kept there until the answer is final."""
+        """Count the messages with `after < seq <= last` that are archived, but not yet in the
+        messages table.
+
+        While an answer is still streaming, it and any later messages are archived in the context's
+        own row instead.
+        """
         with suppress(ArchiveError, *MALFORMED):
             if (record := await self._archive.record(row)) and read_unsealed(record):
                 meta = read_meta(record)
@@ -256,15 +263,13 @@ class Verifier:
     async def _unreadable(
         self, context_id: str, incarnation: int, upto: int, failure: Exception
     ) -> None:
-        """Report that a context's messages could not be downloaded from the cluster, unless the
-        context has been permanently deleted.
-
-        Also reports gaps in the archive. They can be the cause, because the cluster reads old
-        messages from there.
-        """
+        """Report that a context's messages could not be downloaded from the cluster for
+        comparison."""
+        # The context may have been purged since it was listed, which is not an error.
         present = await find_context(self._client, context_id)
         if present is None or int(present["incarnation"]) != incarnation:
             return
+        # Gaps in the archive can be the cause, because the cluster reads old messages from there.
         missing = Ranges()
         async for seq, message in self._archive.history(context_id, incarnation, 1, upto):
             if message is None:
@@ -274,9 +279,8 @@ class Verifier:
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
 
     async def _stray(self, stray: Stray) -> None:
-        """Report messages that exist only in the archive, because the cluster lacks their context
-        or has fewer messages in it. Differences caused by a concurrent append or erasure are
-        ignored."""
+        """Check a group of archived messages that seem to have no counterpart in the cluster, and
+        report them if that is confirmed."""
         found = await find_context(self._client, stray.id)
         if found is not None and int(found["incarnation"]) != stray.incarnation:
             found = None
@@ -296,10 +300,12 @@ class Verifier:
 
 @dataclass(slots=True)
 class Ranges:
-    """A set of seqs as ranges, for display. Only the first `RANGES_MAX` ranges are shown."""
+    """A set of message seqs that prints as ranges, such as "1-5, 9". Long lists are cut off with
+    "…"."""
 
     count: int = 0
-    """The total number of seqs."""
+    """How many seqs have been added to this set, including any that are left out when it is
+    printed."""
     ranges: list[tuple[int, int]] = field(default_factory=list)
 
     def add(self, seq: int) -> None:
@@ -335,9 +341,11 @@ class Comparison:
     """The seqs of the messages that differ between cluster and archive only in their metadata. This
     is normal for a moment after a client has changed the metadata."""
     newer: int = 0
-    """Number of messages in the cluster after the compared range."""
+    """The number of messages that were not compared, because they are newer than the last archived
+    one."""
     digest: bytes = b""
-    """The hash of the cluster's compared messages, each followed by a newline."""
+    """A hash of the compared messages as the cluster exports them, one per line. It goes into the
+    checksum that is printed after a restore."""
 
 
 async def compare_messages(
@@ -348,10 +356,12 @@ async def compare_messages(
     upto: int,
     unsealed: Mapping[int, CopiedMessage] | None = None,
 ) -> Comparison:
-    """Compare a context's messages up to seq `upto` in the cluster and in the archive.
+    """Compare a context's messages in the cluster with their copies in the archive, up to seq
+    `upto`.
 
-    `unsealed` supplies the newest messages if the archive stores them in the context's record
-    instead of the messages table. Raises `ContextStoreError` or `ArchiveError`.
+    `incarnation` tells this context apart from earlier ones with the same id. `unsealed` supplies,
+    by seq, any archived messages that are not in the archive's messages table yet. Raises
+    `ContextStoreError` or `ArchiveError` if either side cannot be read.
     """
 
     async def read(chunks: AsyncIterator[bytes]) -> Comparison:
@@ -409,11 +419,12 @@ async def _merged_by_id(
 async def _with_references(
     archive: ArchiveReader, context_id: str, incarnation: int, body: bytes
 ) -> bytes:
-    """Convert an archived message to the form that the cluster exports, so that their bytes can be
-    compared. Files become references, or inline data if the format has no references."""
+    """Rewrite the file attachments in an archived message the way the cluster's export writes them,
+    so that the two can be compared byte for byte."""
     if not (keys := file_keys([body])):
         return body
     pieces: list[bytes] = []
+    # A file becomes a reference, or inline data if the message's format has no references.
     for piece in split_at_stubs(for_clients(body, keys, context_id), keys):
         if isinstance(piece, bytes):
             pieces.append(piece)

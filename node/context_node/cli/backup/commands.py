@@ -77,7 +77,8 @@ def duration_s(_context: click.Context, _option: click.Parameter, text: str | No
 
 
 class _BackupGroup(click.Group):
-    """A command group that exits with code 1 on `BackupFailed` and 2 on `BackupRefused`."""
+    """The click group for the backup commands. It turns errors into exit codes: 1 if a retry may
+    help (`BackupFailed`), and 2 if it will not (`BackupRefused`)."""
 
     def invoke(self, ctx: click.Context) -> Any:
         # A thread of obstore still calls into Python just after it has delivered its result. If the
@@ -99,8 +100,8 @@ def backup() -> None:
     Credentials and endpoint come from the usual variables, such as AWS_ACCESS_KEY_ID,
     AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.
 
-    The exit code is 1 after a failure that a repeat may overcome, and 2 if it cannot. It is 3 if a
-    backup is stored, but lacks files that were corrupt in the cluster.
+    After a failure, the exit code is 1 if retrying may help, and 2 if it will not. Exit code 3
+    means that the backup is stored, but lacks attached files that were corrupt in the cluster.
     """
 
 
@@ -130,12 +131,13 @@ async def create_command(
 ) -> None:
     """Back up everything that the cluster has acknowledged. Needs a key with scope admin.
 
-    The cluster continues to serve. Only what has changed since the last backup is sent. After a
-    failure, run the command again: it continues.
+    The cluster keeps serving, and only changes since the last backup are uploaded. After a failure,
+    run the command again to resume.
 
-    --from-data-dir is for a cluster that has lost its majority, or a damaged node. The command
-    takes the newest copy of each shard, changes no directory, and says what may be missing.
-    Messages that are trimmed or damaged come from the archive, if you name it.
+    If the cluster has lost its quorum or a node is damaged, use --from-data-dir to read the data
+    directories of stopped nodes, without changing them. The command takes the newest copy of each
+    shard, and reports what may be missing. Add --archive-postgres-file to fetch messages that are
+    damaged or no longer on disk from the archive.
 
     Examples:
 
@@ -180,19 +182,20 @@ async def restore_command(
     as_json: bool,
     quiet: bool,
 ) -> None:
-    """Restore a backup into a running cluster without contexts. Needs a key with scope admin.
+    """Restore a backup into a running, empty cluster. Needs a key with scope admin.
 
     The cluster may have any number of nodes and shards. The whole backup is verified before
     anything is written. Until the restore is complete, requests for contexts get 503.
 
-    If several clusters back up to DESTINATION, --name is required. A cluster and the one that was
-    restored from it count as one.
+    If DESTINATION holds backups of several unrelated clusters, choose a backup with --name. A
+    restored cluster counts as a continuation of its original.
 
-    What was erased after the backup is erased again before any client can read it. The records
-    come from DESTINATION, and from the old cluster's archive if you name it.
+    Data that was erased after the backup was made is erased again before any client can read it.
+    The log of those erasures is read from DESTINATION, and from the old cluster's archive if you
+    give --archive-postgres-file.
 
-    After a failure, run the command again: it continues with the same backup. After a success, a
-    repeat changes nothing.
+    After a failure, run the command again to resume. Running it again after a success changes
+    nothing.
 
     Examples:
 
@@ -225,10 +228,11 @@ async def restore_command(
 @quiet_option
 @resumable
 async def cancel_command(url: str, key: str | None, quiet: bool) -> None:
-    """Cancel a restore that is not complete, and remove the contexts that it has loaded. Needs a
-    key with scope admin.
+    """Cancel an unfinished restore, and remove the contexts that it has loaded. Needs a key with
+    scope admin.
 
-    The cluster then serves, empty, and takes another restore. The backup is not changed.
+    Afterwards the cluster is empty, and ready for requests or another restore. The backup is not
+    changed.
 
     Example:
 
@@ -256,13 +260,13 @@ async def erasures_command(
     key: str | None,
     as_json: bool,
 ) -> None:
-    """Save the cluster's new records of erasures, so that a restore of any backup repeats them.
-    Needs a key with scope admin.
+    """Save the cluster's log of erased data next to its backups. Needs a key with scope admin.
 
-    Each backup does this too. This command reads no contexts, so it can run every minute.
+    A restore uses this log so that an older backup does not bring erased data back. Every backup
+    saves the log too, but this command is cheap enough to run every minute.
 
-    Use --from-data-dir before you delete a node's data for a restore. It needs no key, but as much
-    temporary space as the data.
+    If you are about to delete a stopped node's data and restore a backup, first save its log with
+    --from-data-dir. That needs no key, but takes as much temporary disk space as the node's data.
 
     Examples:
 
@@ -298,9 +302,9 @@ async def erasures_command(
 @json_option()
 @interruptible()
 async def list_command(destination_url: str, as_json: bool) -> None:
-    """List the backups of a destination, also unfinished and damaged ones.
+    """List the backups in DESTINATION, including unfinished and damaged ones.
 
-    It notices missing objects, but reads none: `verify` does.
+    This checks only that each backup's files exist. Use `backup verify` to check their contents.
 
     Example:
 
@@ -325,9 +329,9 @@ async def list_command(destination_url: str, as_json: bool) -> None:
 async def verify_command(
     destination_url: str, name: str | None, as_json: bool, quiet: bool
 ) -> None:
-    """Read a whole backup, and name each object that is missing or damaged.
+    """Read a whole backup, and list any of its files that are missing or damaged.
 
-    The next backup sends the rows of those objects again.
+    The next backup uploads the affected data again.
 
     Example:
 
@@ -372,12 +376,14 @@ async def prune_command(
     name: str | None,
     as_json: bool,
 ) -> None:
-    """Remove old backups, and the objects that no other backup needs.
+    """Remove old backups, and the stored data that no remaining backup needs.
 
-    A backup stays if --keep-last or --keep-for keeps it. The newest complete one of each cluster
-    always stays. With --keep-for, a cluster and the one from which it was restored count as one.
-    Without options, only the leftovers of failed backups are removed. Backups may run at the same
-    time.
+    A backup is kept if it satisfies either --keep-last or --keep-for. Each cluster's newest
+    complete backup is always kept. For --keep-for, a restored cluster counts as a continuation of
+    its original.
+
+    Without options, only the leftovers of failed backups are removed. It is safe to prune while a
+    backup is running.
 
     Examples:
 

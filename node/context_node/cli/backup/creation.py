@@ -73,8 +73,9 @@ class NodeSource:
 
 
 class FileSource:
-    """Reads the data for a backup from the recovered databases of stopped nodes. `paths` maps each
-    shard to its database, and `bucket` is the object storage with attached files."""
+    """Reads the data for a backup from copies of stopped nodes' SQLite databases. `paths` maps each
+    shard to its database. `bucket` is the object storage that holds attached files, if there is
+    one."""
 
     def __init__(self, paths: dict[int, Path], bucket: Destination | None = None) -> None:
         self._bucket = bucket
@@ -89,7 +90,8 @@ class FileSource:
 
 @contextmanager
 def node_errors() -> Iterator[None]:
-    """Turns the errors of `open_client` and its requests into `BackupError`s."""
+    """Convert errors from talking to a node into `BackupFailed` if a retry may help, and
+    `BackupRefused` otherwise."""
     try:
         yield
     except CannotStart as error:  # The node may be restarting.
@@ -102,7 +104,8 @@ def node_errors() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class BackupRequest:
-    """The options of `backup create`, with one method for each source of data."""
+    """The options of `contextstore backup create`, with methods that make the backup from a running
+    cluster or from stopped nodes' data directories."""
 
     destination_url: str
     name: str | None
@@ -135,8 +138,12 @@ class BackupRequest:
     async def from_directories(
         self, directories: Sequence[Path], archive_file: Path | None, archive_schema: str
     ) -> Manifest:
-        """Back up the data directories of stopped nodes. Raises `BackupError`, or `CannotStart` or
-        `WorkFailed` if the archive cannot be read."""
+        """Back up the data directories of stopped nodes. Messages that are missing from them are
+        fetched from the Postgres archive, if one is given.
+
+        Raises `BackupError` if the backup fails. Problems with the archive raise `CannotStart` or
+        `WorkFailed`.
+        """
         destination = open_destination(self.destination_url, os.environ, create=True)
         async with AsyncExitStack() as stack:
             with _directory_errors():

@@ -55,15 +55,19 @@ async def restore_backup(
     repeats_erasures: bool,
     quiet: bool,
 ) -> tuple[Manifest, bool]:
-    """Restore the backup `name` into a cluster. Returns the backup's manifest, and whether an
-    earlier run had already completed the restore.
+    """Restore a backup into a cluster. Returns the backup's manifest, and whether an earlier run
+    had already completed the restore.
 
-    Without a name, this resumes the cluster's unfinished restore, or else takes the newest backup.
-    The destination must then hold the backups of only one cluster.
+    Raises `BackupError`, `ContextStoreError`, and the errors of `open_archive`.
 
-    With `repeats_erasures`, data that was erased after the backup is erased again. `archive` is the
-    URI file and the schema of a Postgres archive that may list more such erasures. Raises
-    `BackupError`, `ContextStoreError`, and the errors of `open_archive`.
+    Args:
+        client: A client of the cluster to restore into.
+        destination: The folder or bucket with the backups.
+        name: The backup to restore. None resumes an unfinished restore, or else picks the newest
+            backup, provided that all backups are from one cluster.
+        archive: A Postgres archive in which to look up erasures, as `(file with its URI, schema)`.
+        repeats_erasures: Whether to erase again any data that was erased after the backup.
+        quiet: Whether to hide the progress bars.
     """
     found = await _call(client, "GET")
     manifest = await _choose(destination, name, found)
@@ -88,8 +92,10 @@ async def restore_backup(
     found = await _call(client, "PUT", (backup, plan.policies, True))
     for policy in found.kept_policies:
         _say(f"The cluster's policy {policy} differs from that of the backup, and stays.")
+    # Restore the audit trail first. If a shard already serves clients, an earlier run has done so.
     if all(one.is_running for one in found.shards):  # No shard opens before the trail is complete.
-        # A cluster that was restored from this backup may have erased, and made no backup.
+        # Another cluster may have been restored from this backup and erased data, without ever
+        # making a backup of its own. Include its audit events too.
         clusters = {manifest.cluster_id, *known.used_clusters}
         await _send_trail(client, destination, manifest, clusters, len(found.shards))
     with ProgressBar("restore", manifest.messages, unit=" messages", quiet=quiet) as progress:

@@ -1,11 +1,10 @@
-"""The commands `contextstore cluster …` with their options and help.
+"""The `contextstore cluster` commands. Those that change the cluster are safe to rerun after an
+interruption.
 
-Commands that change the cluster may be repeated, and continue after an interruption.
-
-The file with the cluster's secret has one secret per line, newest first. During a rotation it has
-two, and nodes accept both. They reload the file when it changes. It is replaced atomically, keeps
-its owner and permissions, and is never world-readable. The message of an error explains the
-solution and contains no secret.
+Some of them manage the file with the secret by which nodes authenticate each other. During a
+rotation that file has two lines, the new secret and then the old one, and nodes accept both. Nodes
+reload the file when it changes, so it is replaced atomically. It keeps its owner and permissions,
+and is never world-readable. Error messages must never contain a secret.
 """
 
 import asyncio
@@ -40,13 +39,14 @@ POLL_EVERY_S = 0.5
 """Seconds between two requests for the cluster's state in `cluster status --wait` and `--watch`."""
 
 STUCK_POLLS_MAX = 6
-"""`cluster drain` stops waiting, and reports why, once more than this many polls in a row find that
-no replica can be moved off the node."""
+"""How many consecutive polls may find that no replica can be moved off a node, before `cluster
+drain` stops waiting and reports why."""
 
 
 @asynccontextmanager
 async def connected(url: str, key: str | None) -> AsyncIterator[AdminClient]:
-    """Open a client of the admin API, and convert its errors to `WorkFailed`."""
+    """Open a client for a node's admin API. A failed request raises `WorkFailed`, which prints the
+    error and exits with code 1."""
     try:
         async with AdminClient(url, key or own_key(url), tls=TlsOptions(trusted(url))) as admin:
             yield admin
@@ -250,8 +250,8 @@ async def status(
     timeout_s: float,
     watches: bool,
 ) -> None:
-    """Show in one sentence whether the cluster serves and what is wrong, then its nodes, shards and
-    outside services. Also for a node without a cluster.
+    """Show the health of the cluster: a one-line summary, then its nodes, shards and external
+    services. This also works for a standalone node.
 
     The exit code is 1 if a shard has no leader or too few replicas, or a restore is not complete.
 
@@ -472,7 +472,8 @@ async def remove(admin: AdminClient, node: str) -> None:
 async def replication(admin: AdminClient, factor: int) -> None:
     """Set the number of replicas of every shard to FACTOR, an odd number.
 
-    With fewer nodes, shards get the largest possible odd number of replicas.
+    If the cluster has fewer than FACTOR nodes, each shard gets the largest odd number of replicas
+    that fits.
 
     Example:
 
@@ -486,10 +487,10 @@ async def replication(admin: AdminClient, factor: int) -> None:
 @cluster.command("finalize")
 @with_admin
 async def finalize(admin: AdminClient) -> None:
-    """Complete an upgrade and enable the features of the new version. Every node must run it.
+    """Complete an upgrade and enable the features of the new version. Upgrade every node first.
 
-    Before this, all nodes stay compatible with the previous version, so each can return to it.
-    Afterwards the cluster rejects nodes with the previous version. This cannot be undone.
+    Until you run this, any node can be rolled back to the previous version. Afterwards the cluster
+    rejects nodes with the previous version. This cannot be undone.
 
     Example:
 
@@ -522,9 +523,10 @@ async def finalize(admin: AdminClient) -> None:
 )
 @json_option("Print one JSON object per shard.")
 async def compare(admin: AdminClient, shards: tuple[int, ...], as_json: bool) -> None:
-    """Compare the replicas of every shard by the hashes of their states at the same log entry.
+    """Check that all replicas of each shard hold the same data.
 
-    Writes continue. The exit code is 1 if replicas differ or could not be compared.
+    Each replica hashes its state at the same Raft log index, while writes continue. The exit code
+    is 1 if replicas differ or could not be compared.
 
     Examples:
 
@@ -554,10 +556,11 @@ async def compare(admin: AdminClient, shards: tuple[int, ...], as_json: bool) ->
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_admin
 async def reset_clock(admin: AdminClient, yes: bool) -> None:
-    """Bring timestamps back from the future, where a wrong clock has left them.
+    """Repair timestamps that lie in the future because a node's clock was wrong.
 
-    Correct the clock first. Contexts with a later time then count as written now, and their
-    retention begins now. Messages keep their times. It also works on a standalone node.
+    Correct the clock first. Contexts dated in the future are then treated as written now, so their
+    retention period starts now. The timestamps of individual messages are not changed. This also
+    works on a standalone node.
 
     Example:
 
@@ -580,7 +583,8 @@ async def reset_clock(admin: AdminClient, yes: bool) -> None:
 @click.argument("node", metavar="NODE")
 @with_admin
 async def transfer(admin: AdminClient, shard: int, node: str) -> None:
-    """Transfer the leadership of a shard to its voter on a node. NODE is a name or number.
+    """Make NODE the leader of SHARD. NODE is the name or number of a node with a voting replica of
+    that shard.
 
     Example:
 

@@ -23,7 +23,7 @@ SHARD_COLUMNS = ("SHARD", "LEADER", "VOTERS", "LEARNERS", "TERM", "APPLIED", "LA
 
 
 SHARDS_MAX = 10
-"""Maximum number of unhealthy shards listed without `--shards`. A longer list adds little, because
+"""How many unhealthy shards `cluster status` lists by default. A longer list adds little, because
 one failed node usually explains them all."""
 
 MARKS = {
@@ -244,7 +244,7 @@ def _comparison_row(found: ShardComparison, view: ClusterView) -> tuple[str, ...
 
 
 def table(rows: Sequence[Sequence[str]]) -> list[str]:
-    """The lines of a table with aligned columns."""
+    """Format rows as a text table with aligned columns, and return its lines."""
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

@@ -1,1 +1,2 @@
-"""`contextstore import` and `contextstore export`."""
+"""The commands `contextstore import` and `contextstore export`, which move chats between files and
+a node."""

@@ -1,4 +1,4 @@
-"""The commands `import` and `export`: their options, help, files and summaries."""
+"""Defines the options, help and output of `contextstore import` and `contextstore export`."""
 
 import gzip
 import sys
@@ -103,7 +103,7 @@ async def import_command(
     trust_policies: bool,
     quiet: bool,
 ) -> None:
-    """Import conversations from FILE; `-` is standard input. The content decides how it is read:
+    """Import conversations from FILE; `-` is standard input. These formats are detected:
 
     \b
     - JSON Lines or a JSON array of {"id": "chat-1", "messages": […]}, with messages of any SDK
@@ -114,18 +114,20 @@ async def import_command(
     - a log of Claude Code, Codex, Gemini CLI, pi, SWE-agent or mini-swe-agent
     - a JSON array of the messages of one conversation
 
-    FILE may be compressed with gzip. Without an id, a conversation gets one from its content. It
-    may have the settings of a context, as written by `export`; other fields become metadata. Named
-    policies of an export are created if the cluster lacks them, which needs a key of scope admin.
-    All branches of a chat app's export are imported, and the one that the app shows is active.
+    FILE may be compressed with gzip. A conversation without an id gets one derived from its
+    content. Edited and regenerated messages are imported as branches, and the version that the chat
+    app showed is the active one.
 
-    Messages keep their times. Common names such as `created_at`, `sender` and `bot` are understood.
-    Other fields of a message become its metadata, which no model gets. The command lists each such
-    decision, and refuses a conversation with a role or a time that it cannot read.
+    Files from `contextstore export` also carry each context's settings and policy. Missing policies
+    are created, which needs a key of scope admin.
 
-    The command is safe to repeat: it skips messages that already exist. After an interruption, or
-    after you corrected failed conversations, run the same command again. These are reported with
-    their positions, the others are imported, and the exit code is 1.
+    Messages keep their timestamps. Common names such as `created_at`, `sender` and `bot` are
+    understood, and the command reports how it interpreted them. Unknown fields become metadata,
+    which is never sent to a model.
+
+    A conversation fails if, for example, a role or timestamp cannot be read. Its position in FILE
+    is reported, the others are still imported, and the exit code is 1. After a fix or an
+    interruption, run the same command again: it skips messages that already exist.
 
     Examples:
 
@@ -173,8 +175,8 @@ def _opened(file: str, roles: Mapping[str, str]) -> Iterator[ConversationFile]:
 
 
 def _finish(report: ImportReport, failure: str) -> None:
-    """Print how the import interpreted the file and what it left out. Raises `WorkFailed` if any
-    conversation failed."""
+    """Print how the import interpreted the file and what it left out. If any conversations failed,
+    raise `WorkFailed` with their count followed by the text `failure`."""
     for what, number in sorted(report.notes.items()):
         click.echo(f"{what}: {number:,}", err=True)
     for what, number in report.left_out.most_common():
@@ -209,15 +211,15 @@ async def export_command(
     """Export contexts with their whole histories as JSON Lines, ordered by id. Without FILE, or
     with `-`, the output is standard output.
 
-    Each line has the id, configuration, metadata, named policy and all messages of one context, in
-    the format of `import`. Each line is a consistent snapshot of its context.
+    Each line is a consistent snapshot of one context: its id, settings, metadata, policy and all
+    messages. `contextstore import` reads this format.
 
-    --prefix and --where select all of one user, as `erase` does: also deleted contexts.
-    Without them, the export has all active contexts.
+    By default, all contexts are exported except deleted ones. Use --prefix or --where to export one
+    user's data, including deleted contexts that can still be restored.
 
-    An import keeps the messages with their times and branches. But an export is no backup: pins,
-    summaries and past windows are gone, and the messages of a fork may get other seqs.
-    `contextstore backup` keeps all that.
+    An export is not a backup. It keeps messages with their timestamps and edited versions, but not
+    pins, summaries or past windows. A forked chat's messages may also be renumbered. Use
+    `contextstore backup` to keep everything.
 
     Examples:
 
@@ -256,8 +258,12 @@ async def export_command(
 
 @contextmanager
 def output(file: str, resume: bool) -> Iterator[IO[bytes]]:
-    """Open the output: standard output for `-`, gzip for a name with `.gz`. Raises `CannotStart`
-    if the file exists or cannot be written."""
+    """Open the file that an export writes to. `-` means standard output, and a name ending in `.gz`
+    is compressed.
+
+    Raises `CannotStart` if the file cannot be written, or if it already has content and `resume` is
+    false.
+    """
     if file == "-":
         yield sys.stdout.buffer
         return

@@ -70,10 +70,12 @@ class Exporter:
         self._policies = ExportedPolicies(client, progress.say)
 
     async def run(self, selector: Mapping[str, str], after: str = "") -> ExportReport:
-        """Export contexts, ordered by id. `selector` is the query of `GET /v1/export`; an empty one
-        selects all active contexts.
+        """Export contexts in order of id.
 
-        `after` is the last id that an earlier run wrote; contexts up to it are skipped."""
+        `selector` has filters such as `{"prefix": "user-42:"}`. Without any, all contexts are
+        exported except deleted ones. To resume an export, pass the last id that it wrote as
+        `after`.
+        """
 
         async def remaining() -> AsyncIterator[dict[str, Any]]:
             async for view in self._selected(selector) if selector else self._all():
@@ -137,7 +139,8 @@ class Exporter:
 
 
 async def _spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Exported:
-    """Write a context's `fields` and the messages in `chunks` to a temporary file, as one line."""
+    """Write one context to a temporary file as a line of JSON. `fields` has its id and settings,
+    and `chunks` is the download of its messages."""
     with ExitStack() as on_error:
         file = on_error.enter_context(tempfile.SpooledTemporaryFile(max_size=SPOOL_BYTES))
         # The closing brace is cut off, so that the messages can be streamed into the same object.
@@ -153,9 +156,11 @@ async def _spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Export
 
 
 def resume_point(path: Path) -> str:
-    """Prepare the file of an interrupted export for continuing: cut off an incomplete last line,
-    and return the id of the last exported context, or "" if there is none. Raises `CannotStart` if
-    the file is not an export."""
+    """Return the id of the last context in an interrupted export file, or "" if there is none. An
+    incomplete last line is cut off, so that the export can continue.
+
+    Raises `CannotStart` if the file is not an export.
+    """
     try:
         with path.open("r+b") as file:
             end = _line_start(file, file.seek(0, os.SEEK_END))

@@ -1,11 +1,10 @@
-"""`contextstore import`: creates contexts from the conversations in a file.
+"""Implements `contextstore import`, which creates contexts from the conversations in a file.
 
-An import is safe to repeat. It skips messages that the context already has. Each batch has `if_seq`
-(the number of messages before it) and an idempotency key, so retries and later runs never append
-twice.
+An import is safe to repeat, because it skips the messages that a context already has. Each append
+also carries an idempotency key and the expected message count, so a retry never appends twice.
 
-At most `concurrency` conversations are in memory. They are imported concurrently, the batches of
-each one in order. A failed conversation does not stop the others.
+Several conversations are imported at once, and only those are held in memory. One that fails does
+not stop the others.
 """
 
 import asyncio
@@ -48,7 +47,8 @@ class ImportOptions:
     concurrency: int = 8
     batch: int = 100
     trusts_policies: bool = False
-    """Whether to also create the file's policies that send messages to a model or a webhook."""
+    """Whether the import may create policies from the file that send messages to a model or a
+    webhook. It is off by default, because an untrusted file could leak chats that way."""
     keeps_order: bool = False
     """Whether to import messages in the file's order even if their timestamps are out of order.
     Otherwise such a conversation is refused."""
@@ -83,7 +83,8 @@ class Importer:
         self._options = options
         self._progress = progress
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """Serializes the import of conversations with the same id."""
+        """One lock per context id, so that two conversations with the same id are never imported at
+        the same time."""
         self._policies = ImportedPolicies(client, progress.say, is_trusted=options.trusts_policies)
 
     async def run(self, file: ConversationFile) -> ImportReport:
@@ -140,9 +141,11 @@ class Importer:
             await self._client.request("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
-        """Switch a chat with edited or regenerated messages to the branch that ends at seq `head`.
-        Does nothing if the chat has grown beyond `count` messages, because someone else is then
-        using it."""
+        """Select which version of an edited chat is current: the branch that ends at seq `head`.
+
+        `count` is the number of messages imported. If the chat has more, someone else is using it,
+        and nothing is changed.
+        """
         try:
             await self._client.request("PUT", f"{path}/branch", {"head": head, "if_seq": count})
         except Conflict as error:
@@ -150,8 +153,12 @@ class Importer:
                 raise
 
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
-        """Create the context, or update its settings if it already holds this conversation. Returns
-        its number of messages, and the last seq of its active branch."""
+        """Create the context for an imported conversation, or update its settings if it was
+        imported before.
+
+        Returns the number of stored messages, and the seq at which the chat currently ends. The two
+        differ if a user has switched back to the version before an edit.
+        """
         config = dict(conversation.config)
         if self._options.model is not None:
             config["model"] = self._options.model
@@ -184,8 +191,8 @@ class Importer:
         """Check that an existing context holds the same conversation as the file's `messages`,
         before the import adds to it.
 
-        Raises `ImportFailed` if the last message that both have differs. Earlier differences are
-        only counted in the report, and erased messages are ignored.
+        Raises `ImportFailed` if they disagree at the end of their overlap. Earlier differences may
+        be edits, so they are only reported. Erased messages are ignored.
         """
         different: list[int] = []
         last = 0
@@ -295,8 +302,8 @@ async def _entries(file: ConversationFile, keeps_order: bool) -> AsyncIterator[E
 def batches(
     messages: list[dict[str, Any]], done: int, count_max: int
 ) -> Iterator[tuple[int, list[bytes]]]:
-    """Split the messages after the first `done` into batches of limited count and size. Yields the
-    number of messages before each batch, and its messages as JSON."""
+    """Split `messages[done:]` into batches that each fit one append request. Yields `(index of the
+    batch's first message, its messages as JSON)`."""
     batch: list[bytes] = []
     size, first = 0, done
     for message in messages[done:]:

@@ -21,8 +21,8 @@ FIELDS = (
     *("strategy", "config", "token_budget", "trigger_ratio", "target_ratio", "tokenizer"),
     *("instructions", "tools", "retention", "recall"),
 )
-"""The policy fields that are exported and imported. `default` is left out, because it would affect
-other contexts in the importing cluster."""
+"""The policy fields that are exported and imported. The flag that makes a policy the cluster's
+default is left out, because importing it would affect unrelated contexts."""
 
 
 class PolicyMissing(Exception):
@@ -59,8 +59,9 @@ class ExportedPolicies:
 
 
 class ImportedPolicies:
-    """Creates the named policies that an import needs, and reports each through `say`. Policies
-    that call a model or a webhook are created only with `is_trusted`."""
+    """Creates the policies that imported contexts refer to, if the cluster lacks them. Policies
+    that call a model or a webhook are refused unless `is_trusted` is set. `say` prints a line for
+    the user."""
 
     def __init__(self, client: AsyncStore, say: Callable[[str], None], *, is_trusted: bool) -> None:
         self._client = client

@@ -58,8 +58,8 @@ def with_client(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 @asynccontextmanager
 async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
-    """Open a client of the node at `url`, and convert its uncaught errors to `WorkFailed`. Raises
-    `CannotStart` if no node responds."""
+    """Open a client for the node at `url`, and turn client errors in the block into the
+    command-line error `WorkFailed`. Raises `CannotStart` if no node responds."""
     try:
         async with open_client(url, key) as client:
             yield client
@@ -120,8 +120,8 @@ async def find_context(client: AsyncStore, context_id: str) -> dict[str, Any] | 
 async def list_contexts(
     client: AsyncStore, prefix: str = "", status: str = "active"
 ) -> AsyncGenerator[dict[str, Any], None]:
-    """All contexts whose id starts with `prefix`, ordered by id. Unlike `AsyncStore.list`, it gives
-    every field of the API."""
+    """Yield the JSON description of each context whose id starts with `prefix`, in order of id.
+    Unlike `AsyncStore.list`, this keeps every field that the API returns."""
     query = {"limit": LIST_LIMIT, "order": "id", "status": status, "prefix": prefix}
     while True:
         page = await client.request("GET", "/v1/contexts", query=query)

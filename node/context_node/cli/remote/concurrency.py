@@ -12,7 +12,8 @@ Result = TypeVar("Result")
 async def for_each(
     items: AsyncIterable[Item], work: Callable[[Item], Coroutine[Any, Any, None]], concurrency: int
 ) -> None:
-    """Run `work` for each item. The first error cancels the other tasks, and is raised."""
+    """Run `work` on every item, at most `concurrency` at a time. The first error cancels the
+    remaining work and is raised."""
     free = asyncio.Semaphore(concurrency)
     try:
         async with asyncio.TaskGroup() as tasks:
@@ -30,7 +31,8 @@ async def in_order(
     finish: Callable[[Item, Awaitable[Result]], Awaitable[None]],
     concurrency: int,
 ) -> None:
-    """Run `work` for each item, and pass the tasks to `finish` in the order of the items."""
+    """Run `work` on up to `concurrency` items at a time, but handle the results in the original
+    order. `finish` is called with each item and an awaitable for its result."""
     waiting: deque[tuple[Item, asyncio.Task[Result]]] = deque()
     try:
         async for item in items:

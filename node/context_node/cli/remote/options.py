@@ -156,8 +156,12 @@ def own_url() -> str:
 
 
 def own_key(url: str) -> str | None:
-    """Derive an API key from the local node's cluster secret. Returns None if `url` is remote or no
-    secret is configured. Raises `CannotStart` if the secret cannot be read."""
+    """Derive an API key from the cluster secret on this machine, so that commands run next to a
+    node need no `--key`.
+
+    Returns None if `url` is remote or no secret is configured. Raises `CannotStart` if the secret
+    cannot be read.
+    """
     file = os.environ.get("CONTEXTSTORE_CLUSTER_SECRET_FILE")
     given = os.environ.get("CONTEXTSTORE_CLUSTER_SECRET", "")
     if not (file or given) or not _is_here(url):

@@ -1,5 +1,5 @@
-"""Shows the progress of a long command on standard error: a bar on a terminal, else a line every
-few seconds, so that log files contain no control characters."""
+"""Shows the progress of a long command on standard error. A terminal gets a progress bar, and a log
+file gets a plain line every few seconds."""
 
 import sys
 import time
@@ -53,8 +53,8 @@ class ProgressBar:
             self.say(f"{self._what}:{share} {text}")
 
     def say(self, line: str) -> None:
-        """Print a separate line, above the bar if there is one. It is also shown with `quiet`,
-        because it reports problems or the result."""
+        """Print a message without disturbing the progress bar. It is printed even in quiet mode, so
+        use it for problems and results."""
         if self._bar is not None:
             self._bar.write(line, file=sys.stderr)
         else:
