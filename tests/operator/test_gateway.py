@@ -142,6 +142,8 @@ def test_a_gateway_is_deployed_reported_and_removed(
 
         operator.wish(replicas=1)
         await operator.rest(1)
+        secret = {"name": "model", "namespace": "apps"}
+        kubernetes.put({"kind": "Secret", "metadata": secret, "stringData": {"key": "sk-1"}})
         operator.wish(replicas=1, gateway={**GATEWAY, "policyRef": {"name": "agent"}})
         await operator.reconcile()
         assert await reasons_with(0) == ["GatewayDown", "GatewayDown"]
