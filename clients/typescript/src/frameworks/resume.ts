@@ -5,7 +5,7 @@ import type { Message } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { ENDING, forPage, marked, markOf, STORED, UNFINISHED, without } from "./forms.js";
-import { isActive, storedField, TIMEOUT_MS } from "./history.js";
+import { isActive, type Stored, storedField, TIMEOUT_MS } from "./history.js";
 import { chunksBetween, isBehind, lastChunk } from "./replay.js";
 
 /** Number of the newest messages among which `resume` looks for an answer. */
@@ -26,19 +26,22 @@ export async function resume(chat: Context): Promise<Response> {
     markOf(each, UNFINISHED) || markOf(each, ENDING) || each.parts[0]?.type === "step-start";
   if (!answer || !wasStreamed(answer)) return new Response(null, { status: 204 });
   // The replay replaces the loaded message, so it needs all of that message's metadata.
-  return replayed(chat, answer, undefined, { [STORED]: storedField(page, answer.seq) });
+  return replayed(chat, answer, undefined, storedField(page, answer.seq));
 }
 
-/** Stream a stored answer until it ends. `shown` is what the browser already has of it. */
+/**
+ * Stream a stored answer until it ends. `shown` is what the browser already has of it. `field` is
+ * sent as the answer's `metadata.stored`, with the time of its latest save.
+ */
 export function replayed(
   chat: Context,
   answer: Message | undefined,
   shown?: UIMessage,
-  marks?: object,
+  field?: Stored,
 ): Response {
   const end = new AbortController();
-  const forms = answer?.role === "assistant" ? formsOf(chat, answer, end) : [];
-  const chunks = replay(forms, shown, marks);
+  const forms = answer?.role === "assistant" ? formsOf(chat, answer, end, field) : [];
+  const chunks = replay(forms, shown);
   const stream = new ReadableStream<UIMessageChunk>({
     async pull(controller) {
       const { done, value } = await chunks.next();
@@ -56,12 +59,11 @@ export function replayed(
 async function* replay(
   forms: AsyncIterable<UIMessage> | UIMessage[],
   shown: UIMessage | undefined,
-  marks: object | undefined,
 ): AsyncGenerator<UIMessageChunk, void, undefined> {
   // If nothing new was sent, a normal finish would make `sendAutomaticallyWhen` loop forever.
   let [ending, hasNews]: [Ending, boolean] = ["stopped", false];
   for await (const stored of forms) {
-    const form = without(forPage(marks ? marked(stored, marks) : stored), UNFINISHED);
+    const form = without(forPage(stored), UNFINISHED);
     if (!markOf(stored, UNFINISHED)) ending = markOf(stored, ENDING) ?? "completed";
     else if (shown && isBehind(form, shown)) continue; // A new leader has only the saved text.
     for (const chunk of chunksBetween(shown, form)) {
@@ -78,7 +80,10 @@ async function* formsOf(
   chat: Context,
   { seq, parent = seq - 1, metadata }: Message,
   end: AbortController,
+  field: Stored | undefined,
 ): AsyncGenerator<UIMessage> {
+  const savedAt = (time: string, form: UIMessage) =>
+    field ? marked(form, { [STORED]: { ...field, time } }) : form;
   const onEvent = (event: string, data: () => any) => {
     const isOver =
       event === "tombstoned" ||
@@ -95,9 +100,10 @@ async function* formsOf(
       continue;
     }
     if (message.erased) return;
-    yield message as unknown as UIMessage;
+    yield savedAt(message.inserted_at, message as unknown as UIMessage);
     if (!markOf(message, UNFINISHED)) return;
   }
   const range = { afterSeq: seq - 1, limit: 1, branch: "all", format: "ai-sdk" } as const;
-  yield* (await chat.page(range)).messages as UIMessage[];
+  const { messages, times } = await chat.page(range);
+  yield* (messages as UIMessage[]).map((form) => savedAt(times[seq]!, form));
 }
